@@ -70,5 +70,6 @@ def test_a_feature_is_tested_at_each_place(feature: str) -> None:
     assert missing([name for names in places.values() for name in names if name not in stories()]) == []
 
 
+@pytest.mark.slow
 def test_every_story_belongs_to_a_feature() -> None:
     assert stories() <= {name for places in FEATURES.values() for name in places["killed"]}

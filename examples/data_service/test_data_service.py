@@ -89,6 +89,7 @@ def test_the_index_page(web: TestClient) -> None:
     assert "Kill the master" in page.text
 
 
+@pytest.mark.long
 def test_write_read_and_clear(asks: dict[str, Ask], write: Ask, read: Any) -> None:
     assert write(ADD, "ana") == {"status": "success", "rows": [{"id": 1}], "changed": 1}
     write("INSERT INTO rides (rider, start, goal) VALUES (1, 'home', 'sea')")
@@ -105,6 +106,7 @@ def test_write_read_and_clear(asks: dict[str, Ask], write: Ask, read: Any) -> No
     assert read("SELECT * FROM riders") == []
 
 
+@pytest.mark.long
 def test_a_request_that_is_repeated_writes_once(write: Ask, read: Any) -> None:
     first = write(ADD, "ana", request="17")
     assert write(ADD, "ana", request="17") == first
@@ -158,6 +160,7 @@ def test_crashed_workers_are_replaced(asks: dict[str, Ask], write: Ask, read: An
         assert read("SELECT trips FROM riders") == [{"trips": 1 if role == "master" else 2}]
 
 
+@pytest.mark.long
 def test_more_reads_get_more_workers(local: Local, asks: dict[str, Ask]) -> None:
     def has(count: int) -> bool:
         found = asks["rita"]("GET", "/workers")

@@ -94,6 +94,7 @@ def test_everything_is_there_after_a_restart(say: Say) -> None:
 # -- users -------------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_people_sign_in_and_nobody_but_themselves_knows_their_passwords(office: Office, say: Say) -> None:
     def shell(user: str, password: str | None, *lines: str) -> str:
         command = ["shell", str(office.address_file), "--user", user]

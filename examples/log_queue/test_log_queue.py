@@ -61,6 +61,7 @@ def other(client: Client) -> str:
 # -- topics ------------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_create_topic_new(client: Client, missing: str) -> None:
     assert client.create_topic(missing) is True
     assert missing in client.list_topics()
@@ -140,6 +141,7 @@ def producer(broker: str, topic: str, other: str) -> Iterator[Producer]:
     producer.stop()
 
 
+@pytest.mark.slow
 def test_enqueue(producer: Producer, client: Client, topic: str) -> None:
     reader = client.register_consumer(topic)
     assert producer.can_send()
@@ -153,6 +155,7 @@ def test_enqueue_no_topic(producer: Producer, client: Client) -> None:
     assert "nowhere" not in client.list_topics()
 
 
+@pytest.mark.slow
 def test_enqueue_no_producer(producer: Producer, client: Client, topic: str) -> None:
     reader = client.register_consumer(topic)
     assert producer.send(topic, "hello", producer_id=999_999) is False
@@ -178,6 +181,7 @@ def test_a_topic_without_registration_is_named(broker: str, topic: str) -> None:
         assert consumer.get_next() is None
 
 
+@pytest.mark.slow
 def test_only_text_is_sent_and_everything_is_read(producer: Producer, broker: str, topic: str) -> None:
     assert producer.send(topic, 5) is False  # type: ignore[arg-type]
     assert isinstance(producer.error, Invalid)
@@ -254,6 +258,7 @@ def consumer(broker: str, topic: str, other: str) -> Iterator[Consumer]:
     consumer.stop()
 
 
+@pytest.mark.slow
 def test_dequeue(producer: Producer, consumer: Consumer, topic: str) -> None:
     for word in ("one", "two"):
         producer.send(topic, word)
@@ -267,6 +272,7 @@ def test_dequeue_no_topic(consumer: Consumer) -> None:
         consumer.dequeue("nowhere")
 
 
+@pytest.mark.slow
 def test_dequeue_no_consumer(consumer: Consumer, producer: Producer, topic: str) -> None:
     producer.send(topic, "hello")
     with pytest.raises(NoSuchConsumer, match="999999"):
@@ -274,6 +280,7 @@ def test_dequeue_no_consumer(consumer: Consumer, producer: Producer, topic: str)
     assert consumer.size(topic) == 1
 
 
+@pytest.mark.slow
 def test_dequeue_mismatch(consumer: Consumer, producer: Producer, topic: str, other: str) -> None:
     producer.send(topic, "hello")
     with pytest.raises(Mismatch, match=other):
@@ -288,6 +295,7 @@ def test_a_consumer_of_a_missing_topic_is_none(broker: str, missing: str) -> Non
         Consumer(broker, [missing])
 
 
+@pytest.mark.slow
 def test_every_consumer_sees_every_message(producer: Producer, broker: str, topic: str) -> None:
     producer.send(topic, "before")
     consumers = [Consumer(broker, [topic]) for _ in range(2)]
@@ -297,6 +305,7 @@ def test_every_consumer_sees_every_message(producer: Producer, broker: str, topi
         each.stop()
 
 
+@pytest.mark.slow
 def test_get_next_takes_turns_over_all_topics(producer: Producer, consumer: Consumer, topic: str, other: str) -> None:
     for number in range(2):
         producer.send(topic, f"{topic} {number}")

@@ -48,6 +48,7 @@ def run(client: penstock.Client) -> None:
         serve(client, {"requests": answering(spend, fetch)})
 
 
+@pytest.mark.slow
 def test_a_request_is_carried_out_with_its_answer_or_changes_nothing(client: penstock.Client) -> None:
     assert ask(client, "requests", "spend", cents=30) == 1
     for wrong, why in (({"cents": -5}, "less than nothing"), ({"cents": "x"}, "cents"), ({}, "cents")):

@@ -114,6 +114,7 @@ def test_a_body_that_is_no_json_is_explained(web: TestClient) -> None:
 # -- data --------------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_the_data_and_their_users_are_there_after_a_restart(tmp_path: Path) -> None:
     users, folder = [User("ana", "clerk"), User("bob", "other"), User("service", "other")], tmp_path / "data"
     with Local(users, ROLES, folder=folder) as local:

@@ -82,16 +82,19 @@ def test_results_retries_and_countdowns(tasks: Any, log: Path) -> None:
     assert tasks.third_time.delay().get(LIMIT_S) == 2
 
 
+@pytest.mark.long
 def test_arrays_travel_without_pickle(tasks: Any, log: Path) -> None:
     assert tasks.total.apply_async((np.arange(5),), serializer="penstock").get(LIMIT_S) == 10
 
 
+@pytest.mark.long
 def test_a_chord_runs_its_body_with_all_results(tasks: Any, log: Path) -> None:
     numbers = [tasks.add.s(number, number) for number in range(20)]
     assert celery.chord(numbers, tasks.total.s()).delay().get(LIMIT_S) == 380
     assert celery.group(numbers).delay().get(LIMIT_S) == [*range(0, 40, 2)]
 
 
+@pytest.mark.long
 def test_a_group_that_has_no_room_is_refused_and_harms_no_later_one(tasks: Any) -> None:
     """Its tasks are confirmed together, when kombu takes the connection back."""
     with tasks.app.connection() as connection:
@@ -124,6 +127,7 @@ def test_an_eta_without_a_time_zone_is_utc(tasks: Any, monkeypatch: pytest.Monke
     assert dues_ms == [pytest.approx(soon.timestamp() * 1000, abs=1)] * 3
 
 
+@pytest.mark.long
 def test_who_waits_for_a_task_that_has_expired_learns_it(tasks: Any, tmp_path: Path) -> None:
     late = tasks.add.apply_async((1, 1), expires=0.1, queue="late")
     parts = [tasks.add.s(1, 1).set(expires=0.1, queue="late"), tasks.add.s(2, 2).set(queue="late")]
@@ -137,6 +141,7 @@ def test_who_waits_for_a_task_that_has_expired_learns_it(tasks: Any, tmp_path: P
             whole.get(LIMIT_S, follow_parents=False)
 
 
+@pytest.mark.long
 def test_who_waits_for_a_task_that_the_broker_has_ended_learns_it(tasks: Any) -> None:
     with tasks.app.connection() as connection:
         client = connection.default_channel.connection.penstock
@@ -182,6 +187,7 @@ def test_a_task_of_a_chord_that_runs_again_counts_once(tasks: Any) -> None:
     assert ended == [False, False, True, True]  # the worker of the last task may have died before it sent the body
 
 
+@pytest.mark.long
 def test_remote_control_and_events(tasks: Any, log: Path) -> None:
     sent: list[str] = []
 
@@ -197,6 +203,7 @@ def test_remote_control_and_events(tasks: Any, log: Path) -> None:
     assert len(tasks.app.control.inspect(timeout=LIMIT_S, limit=1).ping()) == 1
 
 
+@pytest.mark.long
 def test_a_failover_goes_unnoticed(tasks: Any, log: Path, cluster: PrivateCluster) -> None:
     primary = cluster.settle()
     results = [tasks.add.delay(number, 1) for number in range(20)]
@@ -217,6 +224,7 @@ def test_temporary_queues_end_with_their_connection(tasks: Any) -> None:
     assert routes.of("all") == []
 
 
+@pytest.mark.long
 def test_kill_9_of_a_worker_loses_nothing_and_leaves_nothing(tasks: Any, tmp_path: Path) -> None:
     result = tasks.kill_worker_once.apply_async((str(tmp_path / "marker"),), queue="deadly")
     options = ("-P", "solo", "-Q", "deadly", "-n", "deadly")
@@ -231,7 +239,7 @@ def test_kill_9_of_a_worker_loses_nothing_and_leaves_nothing(tasks: Any, tmp_pat
             assert len(mailboxes()) == 1
 
 
-@pytest.mark.long_except("threads")
+@pytest.mark.long
 @pytest.mark.parametrize("pool", ["threads", "gevent"])
 def test_a_worker_with_another_pool(tasks: Any, tmp_path: Path, pool: str) -> None:
     if pool == "gevent":

@@ -27,6 +27,7 @@ SELECTION = [
 ]
 
 
+@pytest.mark.long
 def test_a_selection_of_celerys_tests_passes() -> None:
     done = suite["run"]([f"t/integration/{name}" for name in SELECTION], capture_output=True, text=True, timeout=200)
     assert done.returncode == 0, done.stdout + done.stderr

@@ -51,6 +51,7 @@ def app(daemon: PrivateDaemon) -> Any:
     return app_of(daemon)
 
 
+@pytest.mark.long
 def test_a_broker_that_is_down_is_reported_in_time_with_celerys_exceptions() -> None:
     with PrivateDaemon() as daemon:
         app = app_of(daemon, broker_connection_timeout=0.5, task_publish_retry_policy={"max_retries": 1})

@@ -37,6 +37,7 @@ def parallel(function: Any, arguments: Any, **options: Any) -> Any:
     return joblib.Parallel(**options)(joblib.delayed(function)(each) for each in arguments)
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("backend")
 def test_calls_run_in_the_pool_in_batches_and_any_objects_come_back(endpoint: str) -> None:
     class Model:
@@ -72,6 +73,7 @@ def test_large_arrays_lie_in_a_shared_folder_until_all_calls_have_ended(endpoint
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("backend")
 def test_calls_within_a_call_run_on_its_rank() -> None:
     def total(count: int) -> int:
@@ -82,6 +84,7 @@ def test_calls_within_a_call_run_on_its_rank() -> None:
     assert parallel(total, range(8)) == [sum(range(count)) for count in range(8)]
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("backend")
 def test_a_failure_is_raised_as_it_was_and_the_other_calls_are_cancelled(endpoint: str) -> None:
     class Lost(Exception):

@@ -97,6 +97,7 @@ def test_the_tests_of_snakemake_for_plugins_pass(endpoint: str, tmp_path: Path) 
     assert "2 passed" in ran.stdout, ran.stdout[-5_000:]
 
 
+@pytest.mark.long
 def test_jobs_outlive_snakemake_and_each_runs_once(endpoint: str, client: penstock.Client, tmp_path: Path) -> None:
     """The second Snakemake finds what the first one has left. Of its own jobs, one fails, and Ctrl-C ends the other."""
     ran, log, records = tmp_path / "ran", tmp_path / "log", tmp_path / ".snakemake" / "auxiliary" / "penstock"
@@ -159,6 +160,7 @@ def test_the_workflow_of_the_page_runs(endpoint, tmp_path):
     assert subprocess.check_output(show.split(), cwd=tmp_path) == b"1\n2\n"
 
 
+@pytest.mark.long
 def test_a_mistyped_queue_costs_no_earlier_output(endpoint: str, tmp_path: Path) -> None:
     (tmp_path / "part1.txt").write_text("earlier")
     words = "part1.txt", "--forcerun", "part", "--penstock-queue", "comands"
@@ -168,6 +170,7 @@ def test_a_mistyped_queue_costs_no_earlier_output(endpoint: str, tmp_path: Path)
     assert (tmp_path / "part1.txt").read_text() == "earlier"
 
 
+@pytest.mark.long
 def test_a_job_gets_its_threads_and_umask_and_a_rule_that_fits_no_pool_is_named(endpoint, client, tmp_path):
     with snakemake(endpoint, tmp_path, "half.txt", "wide.txt", "--config", "share=1", "--cores", "1000"):
         try:

@@ -110,6 +110,7 @@ def check(client: Client, slurm: FakeSlurm) -> None:
     assert len(set(slurm.alive)) == len(slurm.alive) <= MAX_NODES
 
 
+@pytest.mark.slow
 def test_the_agent_submits_as_many_as_it_may(client: Client, slurm: FakeSlurm) -> None:
     for expected in (1, MAX_NODES, MAX_NODES):
         turn(client)
@@ -143,6 +144,7 @@ def test_options_that_are_refused_today_can_still_be_removed(client: Client, slu
     assert records.names() == []
 
 
+@pytest.mark.slow
 def test_an_allocation_that_no_list_has_counts_as_long_as_nobody_says_that_it_has_ended(
     client: Client, slurm: FakeSlurm, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -207,6 +209,7 @@ def test_an_allocation_that_could_not_even_write_its_output_names_the_folder(
     assert (ended.reason, f"nothing was written to {tmp_path}/" in ended.note) == ("failed_start", True)
 
 
+@pytest.mark.slow
 def test_an_agent_that_has_lost_its_lock_changes_nothing(client: Client, slurm: FakeSlurm) -> None:
     turn(client)
     records = Records(client)
@@ -235,6 +238,7 @@ def test_a_manager_that_does_not_answer_changes_nothing(client: Client, slurm: F
     assert Records(client).agent(0)[0]["faults"] == {"sim": "squeue failed: no route to host"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("arrives", [True, False])
 def test_a_submission_without_an_answer_is_found_in_the_next_listing(
     client: Client, slurm: FakeSlurm, arrives: bool
@@ -296,6 +300,7 @@ def test_a_table_that_managers_may_change_holds_no_allocators(client: Client, na
     assert Records(client, "allocators.gpu").names() == []
 
 
+@pytest.mark.slow
 def test_a_resumed_allocator_forgets_its_failures_and_turns_without_news_write_nothing(
     client: Client, slurm: FakeSlurm
 ) -> None:

@@ -86,6 +86,7 @@ def turn(
 # -- whole clusters ----------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @given(
     nodes=st.integers(1, 12),
@@ -117,6 +118,7 @@ def test_all_jobs_are_done_with_no_more_nodes_than_allowed(
     assert all(each.ready == each.leased == 0 for each in work)
 
 
+@pytest.mark.slow
 def test_many_nodes_are_nearly_as_good_as_nodes_that_were_always_there() -> None:
     result = play(Cluster(50, 8, mixed_work(5_000), replace(SETTINGS, cpus=8, time_ms=2 * HOUR_MS, max_nodes=20)))
     assert result.took_s < 2 * result.ideal_s

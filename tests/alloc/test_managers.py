@@ -115,6 +115,7 @@ def test_a_program_gets_no_secrets_and_not_all_the_time_in_the_world(monkeypatch
         run_program(["sh", "-c", "echo no such partition >&2; exit 1"])
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_an_allocation_in_pbs_from_its_submission_to_its_end(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """With stand-ins for PBS. The pool is a real one."""

@@ -76,6 +76,7 @@ class Site(Cluster):
         self._pools.clear()
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_weekend_leaves_no_job_undone_and_no_allocation_behind() -> None:
     site = Site(8, 4, [Work("fit", 0, 300.0)], SETTINGS)

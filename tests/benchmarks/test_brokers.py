@@ -16,6 +16,7 @@ import penstock
 BENCHMARKS = Path(brokers.__file__).parents[1]
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_broker_that_is_installed_is_measured_and_gets_its_row() -> None:
     command = [sys.executable, "-P", "-m", "brokers", "--only", "penstock", "--rounds", "1", "--seconds", "0.2"]

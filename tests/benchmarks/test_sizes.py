@@ -15,6 +15,7 @@ def test_a_load_is_looked_at_and_copied_to_a_new_node() -> None:
     assert trial(LOADS["table"], 2_000).keys() == {"load_s", "page_s", "top_s", "join_s", "daemon_mb"}
 
 
+@pytest.mark.long_except("consumers")
 @pytest.mark.parametrize("name", [name for name, load in LOADS.items() if load.put is not table])
 def test_all_of_a_load_arrives(name: str) -> None:
     """Each raises if something is missing."""

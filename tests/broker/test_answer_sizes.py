@@ -59,6 +59,7 @@ def test_an_answer_has_one_message_however_large_it_is(ana: Client) -> None:
     assert (reply.offsets, reply.ok["next"]) == ([0], 1)
 
 
+@pytest.mark.slow
 def test_a_pull_and_a_read_have_a_limited_size_even_if_more_is_asked_for(ana: Client) -> None:
     for queue in ("jobs", "news"):
         for _ in range(COUNT):
@@ -89,6 +90,7 @@ def test_messages_that_are_larger_than_they_seemed_are_given_back_without_a_fail
     assert seen == [*range(0, 100 * COUNT, 100)]
 
 
+@pytest.mark.slow
 def test_an_error_of_many_jobs_is_not_repeated_for_each_range_of_them(ana: Client) -> None:
     ana.append("jobs", *[b""] * 1_000)
     lease = ana.pull("jobs", 1_000).ok["lease"]
@@ -112,6 +114,7 @@ def test_results_are_read_once_however_many_ranges_they_belong_to(ana: Client, m
     assert len(reads) == 1
 
 
+@pytest.mark.slow
 def test_a_lease_has_a_limited_number_of_messages(ana: Client) -> None:
     """Each of them may have to be looked for again, when it is settled or when the lease ends."""
     ana.append("jobs", *[b""] * (DELIVERED_MAX + 1))
@@ -150,6 +153,7 @@ def test_extending_a_lease_many_times_at_once_extends_it_once(ana: Client) -> No
     assert len(ana.world.node.context.state.timers) <= timers + 1
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_long_reason_is_not_repeated_for_each_of_many_jobs(ana: Client) -> None:
     """It is longer where the answer is about one job. Dead letters have it in their headers: they count as well."""

@@ -50,6 +50,7 @@ def test_frames_that_are_no_request_get_a_protocol_error(raw: RawClient) -> None
     assert counter(raw, "bad_frames") == before + len(FRAMES)
 
 
+@pytest.mark.long
 def test_wrong_arguments_are_refused_one_after_the_other(raw: RawClient) -> None:
     """The first, the last and the deepest of each argument; all of them are tried without a socket elsewhere."""
     raw.do("create", name="jobs", kind="queue")

@@ -59,6 +59,7 @@ def test_the_catalogue_knows_every_op_and_has_many_cases() -> None:
     assert sum(len(wrong) for _, _, wrong in cases()) > 600
 
 
+@pytest.mark.long_except("hello-version-")
 @pytest.mark.slow
 @pytest.mark.parametrize(("op", "argument", "wrong"), cases(), ids=lambda it: it if isinstance(it, str) else "")
 def test_a_wrong_argument_is_named_and_nothing_changes(op: str, argument: str, wrong: list[Any]) -> None:
@@ -159,6 +160,7 @@ def test_headers_that_are_taken_can_be_given_again(depth: int) -> None:
     assert client.do("peek", name="deep", limit=1).bodies == [b"b"]
 
 
+@pytest.mark.slow
 def test_every_code_that_the_node_answers_with_is_one_of_the_protocol() -> None:
     world, client = busy_world()
     for op, argument, wrong in cases():
@@ -187,6 +189,7 @@ def test_an_error_shared_by_many_jobs_does_not_multiply_in_the_stream_of_outcome
     assert client.do("job_result", queue="many", offset=4_321).bodies == [error]
 
 
+@pytest.mark.slow
 def test_dead_letters_of_a_large_batch_are_given_without_unpacking_it_for_each() -> None:
     client = busy_world()[1]
     client.do("create", name="many", kind="queue", options={"max_failures": 1})
@@ -227,6 +230,7 @@ def test_a_hello_names_the_revision_and_the_endpoints_of_all_nodes() -> None:
     assert (hello.ok["revision"], hello.ok["nodes"]) == (wire.REVISION, ("inproc://test",))
 
 
+@pytest.mark.long_except("end_wait-")
 @pytest.mark.parametrize(("op", "requests"), edge_cases(), ids=lambda it: it if isinstance(it, str) else "")
 @pytest.mark.slow
 def test_values_at_the_edge_survive_a_checkpoint_and_a_restart(op: str, requests: list[dict[str, Any]]) -> None:
@@ -257,6 +261,7 @@ def read_all(world: World) -> None:
     assert reader.do("list").ok
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("verb", ["nack", "reject"])
 def test_what_many_jobs_share_does_not_multiply_on_disk(verb: str) -> None:
     """One error of 64 KB for 2,500 single jobs took 160 MB of the disk, and all clients waited for that."""

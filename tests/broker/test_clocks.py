@@ -159,6 +159,7 @@ def test_times_of_an_earlier_version_whose_log_is_a_year_ahead_are_shown_right()
     assert delivered(client) == [0]
 
 
+@pytest.mark.slow
 def test_at_most_a_day_counts_as_elapsed_while_no_node_ran() -> None:
     world, client = made()
     soon, late = push(client, delay_ms=AWAY_MAX_MS - HOUR_MS), push(client, delay_ms=AWAY_MAX_MS + HOUR_MS)
@@ -285,6 +286,7 @@ def test_the_clock_tells_for_how_long_the_machine_was_suspended(monkeypatch: pyt
         assert clock.slept_ms == slept_ms
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_daemon_follows_its_wall_clock_and_warns_of_its_steps(tmp_path: Path) -> None:
     ahead = tmp_path / "ahead"
@@ -313,6 +315,7 @@ def test_a_clock_before_1970_delays_no_message_without_a_due_time() -> None:
     assert client.pull("jobs").offsets == [0]
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_no_two_jobs_of_an_interval_have_the_same_due_time() -> None:
     """The clock is set back by a multiple of the interval."""

@@ -30,6 +30,7 @@ from penstock.peers.entry import Entry
 MIB = 1 << 20
 
 
+@pytest.mark.slow
 def test_a_quota_limits_the_room_until_it_is_raised(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     # The stand-in follows quotactl(2) and write(2): beyond the limit, allocations fail with EDQUOT. For a user's quota,
     # statvfs still reports the whole disk.

@@ -28,6 +28,7 @@ def crashed(tmp_path):
         return shutil.copytree(store.folder, tmp_path / "crashed", ignore=shutil.ignore_patterns("reserve"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_clean", [False, True])
 def test_rule_7_a_compacted_node_keeps_its_data_its_identity_and_its_count_of_writes(crashed, tmp_path, is_clean):
     if is_clean:
@@ -46,6 +47,7 @@ def test_a_running_node_is_refused(crashed):
         compact(crashed)
 
 
+@pytest.mark.slow
 def test_a_failed_copy_changes_nothing(crashed, monkeypatch):
     def fail(data, target):
         (target / "data.mdb").write_bytes(b"half")

@@ -126,6 +126,7 @@ with penstock.connect(sys.argv[1]) as client, client.consumer("mixed") as consum
 """
 
 
+@pytest.mark.long
 def test_one_message_that_kills_its_consumers_costs_no_other_one(daemon: PrivateDaemon) -> None:
     with penstock.connect(daemon.endpoint) as client:
         client.create_queue("mixed", max_failures=3)
@@ -155,6 +156,7 @@ def test_a_client_that_takes_the_routing_id_of_the_next_connection_does_not_end_
     assert daemon.running
 
 
+@pytest.mark.long
 def test_a_client_that_leaves_while_its_requests_are_not_read_does_not_end_the_daemon(daemon: PrivateDaemon) -> None:
     """The second connection with a routing id is never read. libzmq aborted the process at its next heartbeat."""
     with RawClient(daemon.endpoint, route=b"taken") as first:
@@ -278,6 +280,7 @@ def test_small_requests_that_wait_count_with_the_memory_that_they_need() -> None
             assert arrival.backlog_bytes() == 13_500 * (1 + REQUEST_BYTES / 15), "none was read since"
 
 
+@pytest.mark.long
 def test_strangers_that_send_much_before_their_hello_occupy_no_memory(daemon: PrivateDaemon) -> None:
     process = psutil.Process(daemon.pid)
     before, peak = process.memory_info().rss, 0
@@ -301,6 +304,7 @@ def test_strangers_that_send_much_before_their_hello_occupy_no_memory(daemon: Pr
 # -- flow control -----------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.long_except("ping")
 @pytest.mark.parametrize("op", ["ping", "describe"])
 def test_every_request_gets_its_reply_however_many_are_in_flight(daemon: PrivateDaemon, op: str) -> None:
     with RawClient(daemon.endpoint) as client:
@@ -312,7 +316,7 @@ def test_every_request_gets_its_reply_however_many_are_in_flight(daemon: Private
         assert {client.receive().sequence for _ in range(5_000)} == {*range(-5_000, 0)}
 
 
-@pytest.mark.long_except("tcp")
+@pytest.mark.long
 def test_a_client_that_does_not_read_is_paused_then_disconnected(impatient: PrivateDaemon) -> None:
     process = psutil.Process(impatient.pid)
     with penstock.connect(impatient.endpoint) as client:
@@ -350,6 +354,7 @@ def test_a_slow_reader_gets_everything(impatient: PrivateDaemon) -> None:
             assert slow.receive().sequence == sequence
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("impatient", ["tcp"], indirect=True)  # the kernel counts received bytes of TCP only
 def test_who_sends_faster_than_the_daemon_can_write_fills_no_memory(impatient: PrivateDaemon) -> None:
     process = psutil.Process(impatient.pid)

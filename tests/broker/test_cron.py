@@ -126,6 +126,7 @@ def test_a_line_that_is_none_is_refused_and_its_fault_named(line: str, error: st
         calendar.first_ms(cron(line), 0)
 
 
+@pytest.mark.slow
 @given(st.lists(st.text("0123456789*/-,L#WMONSUNJANFEB?", max_size=6), min_size=4, max_size=7).map(" ".join))
 def test_no_line_is_answered_with_anything_but_a_time_or_a_refusal(line: str) -> None:
     with suppress(InvalidArgument):

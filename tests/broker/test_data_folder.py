@@ -67,6 +67,7 @@ def modes(folder: Path) -> dict[str, int]:
 # -- who may use it ---------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_a_second_process_is_refused_although_all_other_files_were_deleted(data: Path) -> None:
     store = Store(data, 64 * MIB)
     for name in ("daemon.lock", "lock.mdb"):
@@ -97,6 +98,7 @@ def test_a_file_system_that_locks_files_only_is_good_enough(data: Path, monkeypa
         open_and_close(data)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "harm",
     [
@@ -133,6 +135,7 @@ def test_only_the_owner_may_read_the_data_whatever_the_umask_is(tmp_path: Path) 
     assert set(found.values()) == {0o600}
 
 
+@pytest.mark.slow
 def test_a_folder_that_others_could_read_is_closed_to_them_and_that_is_logged_once(
     data: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -199,6 +202,7 @@ def test_space_that_the_system_refuses_to_reserve_is_logged_once(
 # -- what versions up to 0.1.0 have left ------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_the_file_that_counted_starts_is_removed_whatever_a_power_cut_has_left_of_it(data: Path) -> None:
     """It could be empty; then no start succeeded any more."""
     open_and_close(data)
@@ -218,6 +222,7 @@ def uses(folder: Path) -> dict[str, Callable[[], object]]:
     }
 
 
+@pytest.mark.long_except("100-start")
 @pytest.mark.slow
 @pytest.mark.parametrize("use", ["start", "check", "backup"])
 @pytest.mark.parametrize("left", [0, 100, PAGE, 2 * PAGE, 0.5, 0.9])
@@ -247,6 +252,7 @@ def test_overwritten_pages_are_an_error_and_not_a_signal(data: Path) -> None:
     assert all("restore a backup" in hint and "penstock cluster add" in hint for hint in hints)
 
 
+@pytest.mark.slow
 def test_without_memory_the_hint_keeps_the_data(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """It once advised to clear the data directory when storage.map_size was larger than the address space."""
     with pytest.raises(StartError, match="the operating system does not let this process open") as too_large:
@@ -260,6 +266,7 @@ def test_without_memory_the_hint_keeps_the_data(data: Path, monkeypatch: pytest.
         assert "keep the data" in ended.value.hint
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("use", ["start", "check"])
 @pytest.mark.parametrize(
     "fault",
@@ -305,6 +312,7 @@ def test_a_power_cut_may_leave_a_part_of_a_page_at_the_end(data: Path) -> None:
     open_and_close(data)
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_new_files_have_the_format_that_all_versions_read(tmp_path: Path) -> None:
     """Whatever the environment of the process prefers."""
@@ -316,6 +324,7 @@ def test_new_files_have_the_format_that_all_versions_read(tmp_path: Path) -> Non
         assert data_file._read_metas(raw)[0] == 1
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(data_file.engines() != (0, 1), reason="this py-lmdb has no LMDB 1.0")
 def test_a_file_in_the_format_of_lmdb_1_opens_and_one_of_an_unknown_format_is_not_called_damaged(
     data: Path, tmp_path: Path

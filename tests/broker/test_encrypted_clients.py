@@ -96,6 +96,7 @@ def add_key(client: penstock.Client, kind: str = "token", **args: Any) -> str:
     return keys.secret
 
 
+@pytest.mark.long
 def test_a_user_connects_with_a_password_and_from_then_on_with_a_key(daemon: PrivateDaemon) -> None:
     with penstock.connect(str(address_of(daemon)), "admin", password_of(daemon)) as client:
         client.create_queue("a")
@@ -103,6 +104,7 @@ def test_a_user_connects_with_a_password_and_from_then_on_with_a_key(daemon: Pri
         client.delete("a")
 
 
+@pytest.mark.long_except("tcp")
 def test_an_event_loop_connects_as_well(daemon: PrivateDaemon, login: Token) -> None:
     async def names() -> list[str]:
         async with penstock.connect_async(str(address_of(daemon)), "admin", password_of(daemon)) as client:
@@ -121,6 +123,7 @@ def test_the_first_password_is_for_the_owner_of_the_data_folder_alone(daemon: Pr
     assert password_of(daemon) not in daemon.log.read_text()
 
 
+@pytest.mark.long_except("tcp")
 def test_no_secret_is_in_the_log_the_events_the_status_or_the_list_of_processes(
     daemon: PrivateDaemon, login: Token
 ) -> None:
@@ -139,6 +142,7 @@ def test_no_secret_is_in_the_log_the_events_the_status_or_the_list_of_processes(
         assert secret not in shown  # who has the public key of a password can test guesses
 
 
+@pytest.mark.long
 def test_a_wrong_password_is_refused_and_an_unknown_user_too(daemon: PrivateDaemon) -> None:
     for user, password in (("admin", "not the password"), ("nobody", password_of(daemon))):
         with pytest.raises(Unauthenticated, match="refused this user and password"):
@@ -151,6 +155,7 @@ def test_a_client_without_a_key_hears_that_it_needs_one(daemon: PrivateDaemon) -
     assert "penstock login ADDRESS" in caught.value.hint
 
 
+@pytest.mark.long_except("tcp")
 def test_a_client_with_a_key_hears_that_a_daemon_has_no_users(login: Token) -> None:
     with PrivateDaemon() as plain:
         with pytest.raises(Unauthenticated, match="has no users"):
@@ -202,6 +207,7 @@ def test_a_session_belongs_to_its_user(login: Token) -> None:
         admin._connection.call("user_remove", {"name": "ana"})
 
 
+@pytest.mark.long
 def test_clients_come_back_after_a_restart_as_if_nothing_was(home: Path) -> None:
     with PrivateDaemon("", home / "node") as daemon:
         with penstock.connect(daemon.endpoint) as plain:
@@ -243,6 +249,7 @@ def test_clients_come_back_after_a_restart_as_if_nothing_was(home: Path) -> None
             assert client.list_queues()[0].name == "kept"
 
 
+@pytest.mark.long_except("tcp-PENSTOCK_TOKEN_FILE")
 @pytest.mark.parametrize("source", ["PENSTOCK_TOKEN", "PENSTOCK_TOKEN_FILE", "PENSTOCK_CONTEXT", "current"])
 def test_the_command_line_finds_its_key(source: str, login: Token, home: Path) -> None:
     environment = {**os.environ}
@@ -259,6 +266,7 @@ def test_the_command_line_finds_its_key(source: str, login: Token, home: Path) -
     assert json.loads(done.stdout)["role"] == "primary"
 
 
+@pytest.mark.long
 def test_a_pool_and_its_tasks_use_the_token_without_showing_it(login: Token, home: Path) -> None:
     environment = {**os.environ, "PENSTOCK_TOKEN": str(login)}
     command = [sys.executable, "-m", "penstock.cli", "pool", "start", "--allow-commands", "--no-mpi", "--ranks", "1"]
@@ -276,6 +284,7 @@ def test_a_pool_and_its_tasks_use_the_token_without_showing_it(login: Token, hom
     assert not [*home.glob("*.token")]
 
 
+@pytest.mark.long
 def test_the_pools_of_a_daemon_use_the_key_of_its_node(home: Path) -> None:
     compute = '[compute]\nallow_commands = true\nranks = 1\nmpi = "none"\n'
     for settings in (USERS + compute, compute):  # the second time, only the data says that there are users
@@ -356,6 +365,7 @@ def test_a_socket_that_was_open_to_everybody_accepts_only_keys_at_the_same_endpo
     context.term()
 
 
+@pytest.mark.long
 def test_a_node_whose_configuration_has_no_users_serves_nobody_without_a_key_either(home: Path) -> None:
     cluster = PrivateCluster(3, "auth = true\n", home / "cluster")
     third = cluster.nodes[3]
@@ -380,6 +390,7 @@ def test_a_node_whose_configuration_has_no_users_serves_nobody_without_a_key_eit
                 penstock.connect(third.listen)
 
 
+@pytest.mark.long
 def test_clients_follow_the_primary_and_learn_which_nodes_there_are(
     home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -526,6 +537,7 @@ def test_a_user_who_takes_all_he_can_keeps_nobody_from_work(limited: tuple[Priva
         assert patient.receive().body["lease"], "two jobs may be leased, and the second one is for another user"
 
 
+@pytest.mark.long
 def test_the_requests_of_a_fast_user_come_later_and_those_of_others_at_once(
     limited: tuple[PrivateDaemon, Token],
 ) -> None:
@@ -549,6 +561,7 @@ def test_the_requests_of_a_fast_user_come_later_and_those_of_others_at_once(
         assert answered < backlog
 
 
+@pytest.mark.long
 def test_admins_get_in_when_users_have_taken_all_connections_of_the_process(home: Path) -> None:
     daemon = PrivateDaemon(USERS, home / "node")
     daemon.program = ("sh", "-c", f'ulimit -n {OWN_FILES + RESERVED + 8}; exec "$@"', "sh", *PENSTOCK)

@@ -147,6 +147,7 @@ def test_options_that_cannot_work_are_refused(options, said):
     assert said in Client(World(), "ana").do("create", name="q", kind="queue", options=options).body["message"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_the_index_agrees_with_the_queue_whatever_happens(seed):
     """No pull comes back empty while a job is ready, and the counts equal those of a newly built index."""
@@ -189,6 +190,7 @@ def ordered(*keys_and_counts):
     return world, ana
 
 
+@pytest.mark.slow
 def test_a_long_backlog_of_one_key_holds_up_no_other_key():
     world, ana = ordered(("big", 9_000), ("big", 9_000), ("big", 9_000), ("small", 1))
     take(ana)

@@ -53,6 +53,7 @@ def ping(client: Client) -> tuple[bytes, list[bytes]]:
     return client.route, wire.request("ping", client.number("ping"), {})
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_light_request_is_answered_in_the_turn_in_which_others_have_sent_many_heavy_ones(world: World) -> None:
     greedy, honest = Client(world, "greedy"), Client(world, "honest")
@@ -80,6 +81,7 @@ def test_the_requests_of_each_connection_stay_in_order(world: World) -> None:
         assert len(sequences) == 20
 
 
+@pytest.mark.slow
 def test_many_connections_of_one_user_have_one_share() -> None:
     office = Office()
     office.admin.do("create", name="jobs", kind="queue")
@@ -110,6 +112,7 @@ def test_a_flood_of_new_tokens_is_spread_over_short_turns() -> None:
     assert not office.postponed
 
 
+@pytest.mark.slow
 def test_what_is_rare_is_looked_for_step_by_step(world: World) -> None:
     ana, after, steps = Client(world, "ana"), -1, 0
     while True:
@@ -175,6 +178,7 @@ def test_what_waits_of_a_connection_that_has_ended_is_dropped(flow: FlowControl)
 # -- a real broker -----------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_token_that_may_only_push_keeps_nobody_waiting(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))

@@ -81,6 +81,7 @@ def test_ever_earlier_due_times_leave_no_timers_behind(monkeypatch: pytest.Monke
     assert world.node.counters.turns - turns < 10_000
 
 
+@pytest.mark.slow
 def test_a_distant_message_has_one_timer_however_many_fall_due_before_it(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(housekeeping, "TIMERS_MAX", 100)
     world = World()

@@ -26,6 +26,7 @@ def guess(guesses: Guesses, number: int, now_s: float = 0.0, address: str = HOST
     return guesses.wait_s(address, b"%d" % number, False, now_s)
 
 
+@pytest.mark.slow
 def test_some_guesses_are_answered_at_once_and_then_one_in_a_second() -> None:
     guesses = Guesses()
     waits = [guess(guesses, -1 - number) for number in range(BURST_MAX + 10)]
@@ -72,6 +73,7 @@ def test_who_can_come_from_several_addresses_is_one(addresses: list[str]) -> Non
         assert guess(guesses, 1, 0.0, other) == 0.0
 
 
+@pytest.mark.slow
 def test_many_sources_and_keys_need_little_memory() -> None:
     guesses = Guesses()
     for number in range(3 * SOURCES_MAX):

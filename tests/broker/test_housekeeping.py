@@ -211,6 +211,7 @@ def test_a_parked_pull_fails_when_its_queue_is_deleted_even_if_a_new_one_has_its
     assert reply.status == "NotFound"
 
 
+@pytest.mark.slow
 def test_a_lease_that_is_extended_again_and_again_has_few_timers_and_ends_in_time(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

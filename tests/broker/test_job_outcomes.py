@@ -79,6 +79,7 @@ def test_each_entry_is_read_once_for_all_results_that_are_wanted(
     assert set(reads.values()) == {1}
 
 
+@pytest.mark.slow
 def test_the_results_of_the_last_jobs_are_found_without_a_look_at_all_others(world: World, ana: Client) -> None:
     looked = []
     for number in range(200):
@@ -129,6 +130,7 @@ def test_ranges_say_what_the_statuses_of_all_jobs_say(
     assert kept == {(0, 3): True, (3, 9): False, (12, 8): True, (20, 3): False, (23, 2): True, (25, 5): False}
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_the_statuses_of_many_jobs_cost_little(world: World, ana: Client) -> None:
     complete(ana, submit(ana, 9_000), [*range(0, 9_000, 2)])
@@ -138,6 +140,7 @@ def test_the_statuses_of_many_jobs_cost_little(world: World, ana: Client) -> Non
     assert state.work - before < 9_000 + 5_000  # the leases, which each request about jobs looks at, and the ranges
 
 
+@pytest.mark.slow
 def test_a_small_array_costs_the_same_however_many_jobs_have_ended_after_it(world: World, ana: Client) -> None:
     lease, work = submit(ana, 200), []
     complete(ana, lease, range(BATCH))

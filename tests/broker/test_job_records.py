@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -34,6 +35,7 @@ def save(store: RowStore, disk: MemoryDisk) -> None:
     disk.save(made._replace(rows=store.take()))
 
 
+@pytest.mark.slow
 @given(steps)
 def test_records_in_memory_and_on_disk_belong_to_the_right_jobs(script: list[tuple[str, int, int]]) -> None:
     disk = MemoryDisk()
@@ -84,6 +86,7 @@ def _shown(kept: JobRecords, offset: int) -> dict[str, Any]:
     }
 
 
+@pytest.mark.slow
 def test_a_log_keeps_its_last_lines_and_counts_the_others() -> None:
     kept = JobRecords(1, RowStore(MemoryDisk()))
     for number in range(1_200):
@@ -120,6 +123,7 @@ def test_a_queue_without_records_reads_nothing_from_disk() -> None:
     assert kept.at(5) is None
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.lists(st.integers(1, 3), min_size=1, max_size=3), min_size=1, max_size=5),
     st.lists(st.tuples(st.integers(0, 40), st.integers(1, 4), st.booleans()), max_size=30),

@@ -359,6 +359,7 @@ def test_calls_do_not_push_out_the_answers_to_other_requests(world: World, ana: 
     assert "used long ago" in late.body["message"]
 
 
+@pytest.mark.slow
 def test_calls_whose_jobs_are_forgotten_do_not_push_out_other_answers(world: World, ana: Client) -> None:
     """WINDOW jobs are forgotten at once, and the connection breaks before the replies arrive."""
     for _ in range(WINDOW):

@@ -90,18 +90,21 @@ def test_rule_38_a_small_turn_takes_one_flush_and_a_start_finds_it(node: Node, m
     assert (in_lmdb(crashed), (crashed / JOURNAL).exists()) == (4, False)
 
 
+@pytest.mark.slow
 def test_rule_38_old_records_do_not_count_and_the_file_stays_small(node: Node) -> None:
     node.write(*[b"%d" % number * 30_000 for number in range(80)], b"short", bytes(RECORD_BYTES), b"last")
     assert (node.store.folder / JOURNAL).stat().st_size == FILE_BYTES
     assert payloads(node.crashed()) == node.confirmed
 
 
+@pytest.mark.slow
 def test_entries_that_were_truncated_do_not_come_back(node: Node) -> None:
     node.write(b"one", b"never", b"committed")
     node.store.commit(Writes(3, [], HardState(2, 0), None))
     assert payloads(node.crashed()) == [b"", b"one"]
 
 
+@pytest.mark.slow
 def test_rule_38_a_torn_last_record_is_left_out(node: Node) -> None:
     node.write(b"one", b"torn")
     flip((crashed := node.crashed()) / JOURNAL, b"torn")
@@ -109,6 +112,7 @@ def test_rule_38_a_torn_last_record_is_left_out(node: Node) -> None:
     assert payloads(crashed) == [b"", b"one"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("payload", "index"), [(b"first", 2), (b"second", 3)])
 def test_rule_24_a_damaged_record_before_others_is_a_damaged_entry(node: Node, payload: bytes, index: int) -> None:
     node.write(b"first", b"second", b"third")
@@ -118,6 +122,7 @@ def test_rule_24_a_damaged_record_before_others_is_a_damaged_entry(node: Node, p
         payloads(crashed)
 
 
+@pytest.mark.slow
 def test_a_message_cannot_pass_for_a_record(node: Node) -> None:
     """Here it is the journal of another node, at all places at which a block may begin."""
     other = Node(node.store.folder.with_name("other"))
@@ -129,6 +134,7 @@ def test_a_message_cannot_pass_for_a_record(node: Node) -> None:
     assert payloads(node.crashed()) == node.confirmed
 
 
+@pytest.mark.slow
 def test_the_journal_of_later_data_is_not_put_behind_a_restored_backup(node: Node, tmp_path: Path) -> None:
     node.write(b"one")
     back_up(node.crashed(), tmp_path / "backup")
@@ -155,6 +161,7 @@ def test_a_missing_journal_is_named_and_can_be_given_up(node: Node, tmp_path: Pa
     assert (payloads(crashed), payloads(given_up)) == ([b"", b"one"], [b""])
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize("whose", ["other", "data"], ids=["belongs to another broker", "of an earlier start"])
 def test_a_foreign_journal_is_refused_and_nothing_changes(node: Node, tmp_path: Path, whose: str) -> None:
@@ -192,6 +199,7 @@ SPOILED = {
 }
 
 
+@pytest.mark.long_except("emptied")
 @pytest.mark.slow
 @pytest.mark.parametrize("how", SPOILED)
 def test_a_journal_that_is_not_whole_is_refused_and_nothing_changes(node: Node, tmp_path: Path, how: str) -> None:
@@ -215,6 +223,7 @@ def test_a_backup_says_that_the_journal_was_given_up(node: Node, tmp_path: Path)
     assert done.stderr.count("was given up: the changes that were only in this journal are lost") == 1
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_the_hint_for_damage_leads_to_this_folder(node: Node, tmp_path: Path) -> None:
     node.write(b"first", b"second")
@@ -226,6 +235,7 @@ def test_the_hint_for_damage_leads_to_this_folder(node: Node, tmp_path: Path) ->
     assert check_folder(damaged, in_cluster=False).damaged == []
 
 
+@pytest.mark.slow
 def test_the_data_file_says_how_large_its_journal_has_to_be(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     """A later release may give the file another size."""
     node.write(b"one")
@@ -233,6 +243,7 @@ def test_the_data_file_says_how_large_its_journal_has_to_be(node: Node, monkeypa
     assert payloads(node.crashed()) == node.confirmed
 
 
+@pytest.mark.slow
 def test_a_journal_without_records_is_whole_and_not_worth_keeping(node: Node) -> None:
     crashed = node.crashed()
     node.store.close()
@@ -241,6 +252,7 @@ def test_a_journal_without_records_is_whole_and_not_worth_keeping(node: Node) ->
     assert not list(node.store.folder.glob(f"{JOURNAL}*"))
 
 
+@pytest.mark.slow
 def test_without_room_for_its_number_there_is_no_journal_until_there_is(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -256,6 +268,7 @@ def test_without_room_for_its_number_there_is_no_journal_until_there_is(
     node.store.close()
 
 
+@pytest.mark.slow
 def test_a_journal_with_only_old_records_is_not_foreign(node: Node, caplog: pytest.LogCaptureFixture) -> None:
     node.write(b"one", bytes(RECORD_BYTES))
     with caplog.at_level("INFO", "penstock.store"):
@@ -282,6 +295,7 @@ def test_after_a_clean_stop_the_data_file_has_everything(node: Node, tmp_path: P
     assert payloads(node.store.folder) == node.confirmed
 
 
+@pytest.mark.slow
 def test_those_who_only_read_see_the_journal_and_change_nothing(node: Node) -> None:
     node.write(b"one", b"two")
     crashed = node.crashed()
@@ -301,6 +315,7 @@ def test_a_backup_of_a_running_node_has_all_that_was_confirmed(node: Node, tmp_p
     assert payloads(tmp_path / "copy") == node.confirmed
 
 
+@pytest.mark.slow
 def test_rule_7_each_record_counts_as_a_write_and_no_start_does(node: Node) -> None:
     before = node.store.write_number
     node.write(b"one", b"two")
@@ -376,6 +391,7 @@ def test_a_backup_begins_anew_if_a_daemon_has_started_meanwhile(
     assert payloads(tmp_path / "copy") == node.confirmed
 
 
+@pytest.mark.slow
 def test_a_look_at_damaged_data_is_refused_and_one_at_sound_data_is_named_by_a_start(node: Node) -> None:
     node.write(b"first", b"second")
     flip((damaged := node.crashed()) / JOURNAL, b"first")

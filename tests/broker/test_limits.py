@@ -87,6 +87,7 @@ def test_waiting_requests_are_limited(setting: str, other: str) -> None:
     assert ana.pull("q").ok["lease"] is None, "one that does not wait is answered"
 
 
+@pytest.mark.slow
 def test_all_schedules_together_create_a_limited_number_of_jobs_and_lose_none() -> None:
     world, ana = limited(schedule_rate=100)
     ana.do("create", name="q", kind="queue")

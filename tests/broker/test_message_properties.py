@@ -380,6 +380,7 @@ def test_a_body_above_max_message_is_refused() -> None:
     assert "11 bytes" in refused.body["message"]
 
 
+@pytest.mark.slow
 def test_messages_that_ended_in_the_middle_of_a_queue_are_deleted_from_disk() -> None:
     """Otherwise a job with a delay of a month would keep all later messages of its queue on disk."""
     world, ana = opened()

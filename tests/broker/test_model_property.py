@@ -847,6 +847,7 @@ def _small_sweeps(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(kind_index, "BLOCK", 4)
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_the_state_machine_agrees_with_a_naive_one_in_a_few_runs() -> None:
     for seed in range(FEW):

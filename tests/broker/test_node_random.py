@@ -291,6 +291,7 @@ def session_of(client: Client) -> int:
     return int(client.session.split("-")[0], 16)
 
 
+@pytest.mark.long_except("seed0")
 @pytest.mark.parametrize("seed", range(SEEDS), ids=lambda seed: f"seed{seed}")
 def test_every_request_is_answered_once_and_a_restart_knows_the_same(seed: int) -> None:
     crowd = Crowd(seed)
@@ -309,6 +310,7 @@ def test_every_request_is_answered_once_and_a_restart_knows_the_same(seed: int) 
     assert not world.node.context.state.sessions, "nobody spoke any more"
 
 
+@pytest.mark.long
 def test_the_crowd_does_everything_with_success() -> None:
     answered: Counter[tuple[str, str]] = Counter()
     for seed in range(48):

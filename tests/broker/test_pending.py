@@ -88,6 +88,7 @@ def counts(pending: PendingMessages, now_ms: int) -> tuple[int, ...]:
     )
 
 
+@pytest.mark.long_except("11")
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(30))
 def test_ranges_are_found_counted_and_restored(seed: int) -> None:
@@ -112,6 +113,7 @@ def test_ranges_are_found_counted_and_restored(seed: int) -> None:
     assert pending.take_changes() == {}, "what was written is not written again"
 
 
+@pytest.mark.long_except("10")
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(30))
 def test_many_checkpoints_together_hold_the_current_ranges(seed: int) -> None:

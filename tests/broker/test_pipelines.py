@@ -43,6 +43,7 @@ def broken():
     return world, client
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restarts", [False, True])
 def test_a_pipeline_is_kept_with_its_dead_job_and_for_the_ttl_after_the_retry(broken, restarts):
     world, client = broken
@@ -73,6 +74,7 @@ def test_a_pipeline_expires_when_its_dead_letter_is_purged(broken):
     assert {*statuses(client, prepare=2, fit=1, total=1)} == {"expired"}
 
 
+@pytest.mark.slow
 def test_a_dead_job_and_its_retry_keep_the_results_of_their_parents(broken):
     world, client = broken
     submit(client, "prepare"), finish(client, "prepare")

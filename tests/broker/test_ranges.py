@@ -69,6 +69,7 @@ def test_the_lowest_range_comes_out_first(members: set[int]) -> None:
     assert found.total == 0
 
 
+@pytest.mark.slow
 @given(offsets, st.lists(pairs, min_size=1, max_size=4), st.integers(1, 3))
 def test_a_lease_is_split_into_the_asked_ranges_and_the_rest(
     held: set[int], ranges: list[tuple[int, int]], each: int

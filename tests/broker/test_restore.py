@@ -152,6 +152,7 @@ def test_jobs_are_as_they_were(ana: Client, source: World, target: World) -> Non
     assert here.pull("jobs", 100).offsets == there.pull("jobs", 100).offsets
 
 
+@pytest.mark.slow
 def test_work_goes_on(source: World, target: World) -> None:
     ana = move(source, target)
     assert ana.append("jobs", b"new").ok["offset"] == JOBS
@@ -183,6 +184,7 @@ def test_a_topic_keeps_its_offsets_and_what_its_groups_have_done(ana: Client, so
     assert here.do("describe", name="news.dead").ok["ready"] == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("clean", [True, False])
 def test_a_restart_knows_the_same(source: World, target: World, clean: bool) -> None:
     ana = move(source, target)
@@ -197,6 +199,7 @@ def test_a_restart_knows_the_same(source: World, target: World, clean: bool) -> 
     assert about(move(target, World()), "jobs", 1)[0]["result"] == [b"result"]  # it can be moved once more
 
 
+@pytest.mark.slow
 def test_outcomes_that_came_together_are_forgotten_when_the_last_of_them_may_be(source: World, target: World) -> None:
     move(source, target)
     target.advance(TTL_MS - 2_000)

@@ -33,6 +33,7 @@ def complete(ana: Client, lease: int, *offsets: int) -> None:
     assert ana.do("complete", results, lease=lease, ranges=[[offset, 1] for offset in offsets]).ok == {}
 
 
+@pytest.mark.slow
 def test_a_dead_job_is_found_and_retried_as_long_as_its_letter_is_there(world: World, ana: Client) -> None:
     ana.append("jobs", *[b"%d" % number for number in range(6)])
     lease = ana.pull("jobs", 6).ok["lease"]
@@ -53,6 +54,7 @@ def test_a_dead_job_is_found_and_retried_as_long_as_its_letter_is_there(world: W
     assert not list(world.node.context.state.queues["jobs"].outcomes.after(0))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restarted", [False, True])
 def test_results_are_kept_until_the_job_that_reads_them_has_ended(world: World, ana: Client, restarted: bool) -> None:
     """The study takes longer than results are kept, and so does the job that sums it up."""

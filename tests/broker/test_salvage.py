@@ -124,6 +124,7 @@ def test_damaged_messages_of_a_queue_are_cancelled_and_the_others_are_delivered(
     assert "damaged" in jobs[1]["reason"]
 
 
+@pytest.mark.long
 def test_a_restart_and_a_replay_have_the_same_result(disk: Disk) -> None:
     disk.ana.do("create", name="q", kind="queue")
     index = disk.put("q", b"a", b"b")[1]
@@ -153,6 +154,7 @@ def test_damaged_bytes_are_copied_to_a_file(disk: Disk) -> None:
     assert report.file.parent == disk.folder
 
 
+@pytest.mark.long
 def test_the_lease_of_a_damaged_job_is_lost(disk: Disk) -> None:
     disk.ana.do("create", name="q", kind="queue")
     index = disk.put("q", b"a")[1]
@@ -205,6 +207,7 @@ def test_results_in_a_damaged_entry_are_forgotten(disk: Disk) -> None:
     assert len(disk.ana.do("outcomes", queue="q", after=0, limit=10).ok["outcomes"]) == 2
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("headers", [None, [{"a": "b"}, None]])
 def test_a_damaged_message_of_a_topic_is_replaced_by_an_empty_one_with_a_header(
     disk: Disk, headers: wire.Headers
@@ -250,6 +253,7 @@ def test_a_damaged_entry_with_a_result_and_outputs(disk: Disk) -> None:
     assert disk.ana.do("read", topic="news", offset=0).bodies == [b""]
 
 
+@pytest.mark.long
 def test_an_interrupted_salvage_can_be_repeated(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
     for name, kind in (("q", "queue"), ("news", "topic")):
         disk.ana.do("create", name=name, kind=kind)
@@ -304,6 +308,7 @@ def test_a_damaged_entry_that_is_in_no_checkpoint_ends_the_log(disk: Disk) -> No
     assert (command.queue, command.count) == ("q", 2)
 
 
+@pytest.mark.long
 def test_a_damaged_entry_in_the_checkpoint_and_one_behind_it(disk: Disk) -> None:
     disk.ana.do("create", name="q", kind="queue")
     old = disk.put("q", b"old")[1]
@@ -316,6 +321,7 @@ def test_a_damaged_entry_in_the_checkpoint_and_one_behind_it(disk: Disk) -> None
     assert disk.read_all("q") == [b"kept"]
 
 
+@pytest.mark.long
 def test_the_log_records_the_salvage(disk: Disk) -> None:
     disk.ana.do("create", name="q", kind="queue")
     index = disk.put("q", b"a")[1]
@@ -348,6 +354,7 @@ def refused(disk: Disk, error: type[Exception], match: str, config: Config | Non
     assert {path.name for path in disk.folder.iterdir()} == before
 
 
+@pytest.mark.long
 def test_a_damaged_row_is_refused(disk: Disk) -> None:
     disk.ana.do("create", name="q", kind="queue")
     index = disk.put("q", b"a")[1]

@@ -68,6 +68,7 @@ def test_a_publish_answers_one_of_a_thousand_parked_pulls_and_reads_no_other() -
     assert taken[MANY] <= 1.1 * taken[FEW], taken
 
 
+@pytest.mark.slow
 def test_answering_a_parked_pull_costs_the_same_among_many() -> None:
     taken = {}
     for waiting in (FEW, MANY):
@@ -91,6 +92,7 @@ def test_a_connection_that_ends_costs_the_same_among_many_parked_pulls() -> None
     assert taken[MANY] <= taken[FEW] + 2 * MANY / 50, taken
 
 
+@pytest.mark.slow
 def test_a_publish_to_a_topic_reads_only_groups_with_parked_pulls() -> None:
     taken = {}
     for groups in (FEW, MANY):
@@ -122,6 +124,7 @@ def test_the_cost_of_a_checkpoint_is_proportional_to_the_groups() -> None:
     assert taken[MANY] <= 1.2 * taken[100] * MANY / 100, taken
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_publish_costs_the_same_with_thousands_of_other_queues() -> None:
     taken = {}
@@ -143,6 +146,7 @@ def many(world: World, client: Client, number: int) -> None:
     assert all(reply.status == "ok" for reply in client.heard())
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_housekeeping_reads_a_few_of_many_queues_in_each_turn(monkeypatch: pytest.MonkeyPatch) -> None:
     world = World(limits=Limits(session_timeout_ms=3_600_000))
@@ -164,6 +168,7 @@ def test_housekeeping_reads_a_few_of_many_queues_in_each_turn(monkeypatch: pytes
     assert len(set(looked)) == 3_000, "and within seconds all of them"
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_long_list_of_queues_comes_in_pages() -> None:
     world = World()
@@ -296,6 +301,7 @@ def fail_and_complete(client: Client, number: int) -> None:
     assert client.do("reject", lease=lease["lease"], ranges=others, reason="bad").status == "ok"
 
 
+@pytest.mark.long_except("publish_with_ids")
 @pytest.mark.slow
 @pytest.mark.parametrize("work", [publish_with_ids, publish_everywhere, fail_and_complete])
 def test_a_checkpoint_writes_a_bounded_number_of_rows(

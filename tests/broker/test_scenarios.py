@@ -43,6 +43,7 @@ def play(path: Path, world: World) -> list[tuple[str, str]]:
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("disk", ["memory", "store", "store, a checkpoint in every turn"])
 @pytest.mark.parametrize("path", scenarios(), ids=lambda path: path.stem)
 def test_scenario(path: Path, disk: str, tmp_path: Path) -> None:

@@ -174,6 +174,7 @@ def test_rule_21_a_restarted_sender_continues_where_the_receiver_is(seed: int) -
     assert network.sent < 80, "most pieces that had arrived were not sent again"
 
 
+@pytest.mark.slow
 def test_unacknowledged_bytes_are_bounded() -> None:
     sending = SnapshotSender(Pieces([b"x" * MIB] * 50), 0)
     pieces = [piece for _ in range(100) for piece in sending.due(0, MIB)]

@@ -114,6 +114,7 @@ def test_statuses_and_counts_are_those_of_the_single_jobs(
         assert sum(each.count for each in parts(ana, first, end, 2)) == end - first
 
 
+@pytest.mark.slow
 def test_the_parts_of_a_large_study_cost_next_to_nothing(world: World, ana: Client) -> None:
     assert summaries.BLOCK == BLOCK
     submit(ana, 9 * BLOCK)

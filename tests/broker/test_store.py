@@ -114,11 +114,13 @@ def test_a_second_daemon_on_the_same_folder_is_refused(disk: Disk) -> None:
     assert disk.client.do("ping").ok
 
 
+@pytest.mark.slow
 def test_closing_the_store_releases_the_lock(disk: Disk) -> None:
     disk.restart()
     disk.restart()
 
 
+@pytest.mark.slow
 def test_another_disk_format_is_refused_and_not_changed(disk: Disk) -> None:
     disk.store.close()
     disk.edit(b"state", lambda txn, db: txn.put(b"format", b"999", db=db))
@@ -156,6 +158,7 @@ def test_rule_22_a_turn_is_written_completely_or_not_at_all(disk: Disk) -> None:
     assert disk.world.node.raft.log.last == good.index, "the only entry is the empty one of the new term"
 
 
+@pytest.mark.slow
 def test_rule_22_a_restart_knows_everything_that_was_acknowledged(disk: Disk) -> None:
     client = disk.client
     client.append("jobs", b"one", b"two", b"three", headers=[None, {"k": 1}, None])
@@ -188,6 +191,7 @@ def fill(client: Client, queue: str, size: int) -> int:
     raise AssertionError("never full")
 
 
+@pytest.mark.slow
 def test_rule_23_at_90_percent_publishes_are_refused_and_acks_make_room_again(make: Make) -> None:
     disk = make(map_size=8 * MIB)
     client = disk.client
@@ -206,6 +210,7 @@ def test_rule_23_at_90_percent_publishes_are_refused_and_acks_make_room_again(ma
     assert fill(client, "jobs", MIB // 4) >= taken
 
 
+@pytest.mark.slow
 def test_rule_23_a_repeated_publish_succeeds_once_there_is_room(make: Make) -> None:
     """Checkpoints shorten the log, and refused requests must not delay the next one."""
     disk = make(map_size=8 * MIB)
@@ -237,6 +242,7 @@ def test_rule_23_settling_jobs_works_on_a_full_disk(make: Make) -> None:
     assert client.do("job_result", queue="jobs", offset=99).bodies == [b"small"]
 
 
+@pytest.mark.slow
 def test_rule_23_a_large_turn_fits_into_a_fragmented_file(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     """A large message needs neighbouring pages, but freed ones are scattered: there is room for a turn behind them."""
     monkeypatch.setattr(store_module, "HEADROOM_BYTES", 8 * MIB)  # as in a file that is eight times as large
@@ -266,6 +272,7 @@ def test_rule_24_a_flipped_bit_in_an_entry_is_found_at_replay_and_named(disk: Di
         list(store.replay())
 
 
+@pytest.mark.slow
 def test_rule_24_a_flipped_bit_in_an_entry_is_found_at_delivery_and_not_delivered(disk: Disk) -> None:
     disk.client.append("jobs", MARK)
     index = disk.world.node.raft.log.last
@@ -290,6 +297,7 @@ def test_rule_24_a_missing_entry_is_found_at_replay(disk: Disk) -> None:
         list(store.replay())
 
 
+@pytest.mark.slow
 def test_rule_24_a_missing_entry_is_found_at_delivery(disk: Disk) -> None:
     disk.client.append("jobs", MARK)
     index = disk.world.node.raft.log.last
@@ -298,6 +306,7 @@ def test_rule_24_a_missing_entry_is_found_at_delivery(disk: Disk) -> None:
         Client(disk.world, "bob").pull("jobs")
 
 
+@pytest.mark.long_except("extents")
 @pytest.mark.slow
 @pytest.mark.parametrize("db", [b"state", b"extents", b"outcomes", b"steps"])
 def test_rule_24_a_flipped_bit_in_any_row_is_found(disk: Disk, db: bytes) -> None:
@@ -332,6 +341,7 @@ def read_everything(disk: Disk) -> None:
 # -- checkpoints ------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_an_id_that_is_longer_than_a_key_of_lmdb_survives_crashes_and_checkpoints(make: Make) -> None:
     """The first restart finds the id in the log only: so do directories of versions that could not write its
     checkpoint."""
@@ -358,6 +368,7 @@ def test_an_id_that_is_longer_than_a_key_of_lmdb_survives_crashes_and_checkpoint
 # -- rules 25 and 26: deletion ----------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_rule_25_only_commands_delete_data(disk: Disk) -> None:
     """A restart does not delete unknown rows."""
     disk.client.append("jobs", b"one")
@@ -481,6 +492,7 @@ def test_interval_loses_only_what_was_not_flushed(tmp_path: Path) -> None:
     store.close()
 
 
+@pytest.mark.slow
 def test_interval_flushes_early_when_much_was_written(tmp_path: Path) -> None:
     store = Store(tmp_path, 512 * MIB, "interval")
     for index in range(1, 10):
@@ -504,6 +516,7 @@ def test_after_a_commit_error_nothing_is_sent(disk: Disk, monkeypatch: pytest.Mo
 # -- rule 7 ----------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_rule_7_each_data_folder_has_a_disk_number_of_its_own(tmp_path: Path) -> None:
     def number(folder: str) -> int:
         store = Store(tmp_path / folder, 16 * MIB)
@@ -524,6 +537,7 @@ def test_rule_6_the_first_members_outlive_a_restart_without_a_checkpoint(tmp_pat
         store.close()
 
 
+@pytest.mark.slow
 def test_rule_7_what_a_node_writes_at_its_start_hides_no_vote_that_an_older_copy_lacks(tmp_path: Path) -> None:
     def start(folder: Path) -> Store:
         store = Store(folder, 16 * MIB)

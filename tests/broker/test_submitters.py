@@ -108,6 +108,7 @@ def test_a_client_that_submits_alone_costs_nothing_but_its_name() -> None:
     assert [len(value) for key, value in world.disk.tables["cells"].items() if key.startswith(SUBMITTERS)] == [9]
 
 
+@pytest.mark.slow
 def test_clients_that_take_turns_cost_two_bytes_a_batch_until_their_jobs_are_forgotten() -> None:
     disk = MemoryDisk()
     store = RowStore(disk)

@@ -67,6 +67,7 @@ def test_the_ids_of_a_deleted_queue_are_removed_in_steps(checkpoints: int) -> No
     assert not [key for key in world.disk.tables["cells"] if key[:1] in (b"i", b"l")]
 
 
+@pytest.mark.slow
 def test_sweeping_does_not_depend_on_the_checkpoints_of_a_node() -> None:
     histories: list[list[str]] = []
     for checkpoints in (OFTEN, 7, NEVER):

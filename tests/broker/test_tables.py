@@ -255,6 +255,7 @@ def test_a_session_binds_a_thousand_rows_at_most(client: Client) -> None:
     assert client.do("describe", name="stock").ok["rows"] == 3
 
 
+@pytest.mark.slow
 def test_one_turn_deletes_a_bounded_number_of_rows(
     world: World, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -345,6 +346,7 @@ def test_names_of_tables_and_queues_do_not_mix(client: Client) -> None:
     assert client.do("describe", name="penstock.once").ok["rows"] == 1
 
 
+@pytest.mark.slow
 def test_rows_of_megabytes_are_read_a_few_at_a_time(tmp_path: Path) -> None:
     store = Store(tmp_path, 256 << 20)
     world = World(store, Limits(checkpoint_entries=2))
@@ -378,6 +380,7 @@ def test_a_request_with_an_id_is_carried_out_once(world: World, client: Client) 
     assert Client(world, "third").do("answered", once="request 1").ok["answer"] is None
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_tables_agree_with_a_dict(tmp_path: Path) -> None:
     """Random changes, checkpoints and restarts, on a real store."""

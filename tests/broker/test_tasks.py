@@ -130,6 +130,7 @@ def test_a_queue_takes_jobs_of_a_limited_number_of_tasks_at_a_time() -> None:
     assert offsets(bob, "one more") == [KINDS_MAX]
 
 
+@pytest.mark.slow
 def test_dead_letters_of_too_many_tasks_are_for_every_pull() -> None:
     _, ana, _ = start()
     for number in range(KINDS_MAX + 5):

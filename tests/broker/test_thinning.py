@@ -200,6 +200,7 @@ def test_neither_a_backlog_nor_old_survivors_are_read_again(client, monkeypatch)
     settle(client)
 
 
+@pytest.mark.slow
 def test_a_turn_thins_a_bounded_amount(client):
     for _ in range(60):
         leave_dead_letter(client)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from kit.world import Client, World
@@ -43,6 +44,7 @@ def ends(some: list[Batch]) -> list[int]:
     return [sum(batch.messages for batch in some[: at + 1]) for at in range(len(some))]
 
 
+@pytest.mark.slow
 @given(batches, *[st.none() | st.integers(1, most) for most in (NOW_MS, 500, 40)])
 def test_retention_deletes_what_is_too_old_or_too_much_and_nothing_else(
     some: list[Batch], age_ms: int | None, size: int | None, messages: int | None
@@ -60,6 +62,7 @@ def test_retention_deletes_what_is_too_old_or_too_much_and_nothing_else(
     assert topics.past_retention(topic, NOW_MS) == (gone, False)
 
 
+@pytest.mark.slow
 @given(batches, st.integers(0, NOW_MS + 1), st.integers(0, 60))
 def test_reading_since_a_time_begins_with_the_first_message_of_then_or_later(
     some: list[Batch], at_ms: int, trimmed: int
@@ -86,6 +89,7 @@ def test_a_message_is_found_by_its_time_on_disk_as_in_memory() -> None:
     assert found[0] == found[1] == 50
 
 
+@pytest.mark.slow
 def test_a_large_trim_takes_several_commands() -> None:
     world = World()
     client = Client(world, "ana")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from kit.world import START_MS, Client
 
 from penstock.broker.node.limit_checks import RESERVED
@@ -144,6 +145,7 @@ def test_who_takes_all_messages_leaves_a_share_for_those_who_come_later() -> Non
     assert again.pull("q", 30).offsets == [11], "5 of 6 were counted after the restart"
 
 
+@pytest.mark.slow
 def test_who_waits_with_many_pulls_gets_no_more_than_who_waits_with_one() -> None:
     office = limited()
     office.admin.do("configure", name="q", options={"max_leased": 4})

@@ -10,6 +10,7 @@ from penstock.capture.objects import unpickling
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.long
 def test_a_new_type_and_a_generic_function_count_as_code(study):
     script = """
         from functools import singledispatch, singledispatchmethod
@@ -44,6 +45,7 @@ def test_a_new_type_and_a_generic_function_count_as_code(study):
         study.check(computed=3)
 
 
+@pytest.mark.long
 def test_stored_results_get_the_local_classes_that_their_calls_use(study):
     script = """
         def model(factor):
@@ -73,6 +75,7 @@ def test_stored_results_get_the_local_classes_that_their_calls_use(study):
         assert "was called again with the same arguments" in output.warnings
 
 
+@pytest.mark.long
 def test_a_result_of_a_version_finds_its_class_by_name(study):
     script = """
         from collections import namedtuple

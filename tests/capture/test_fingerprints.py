@@ -118,6 +118,7 @@ print(fingerprint.digest.hex(), fingerprint.of_arguments(arguments, {})[0].hex()
 """
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_fingerprint_is_the_same_in_every_process_and_directory(tmp_path):
     printed = set()

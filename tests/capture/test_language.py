@@ -9,6 +9,7 @@ from kit.newer_python import STOPPED, STOPPING
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.long
 def test_new_types_and_generic_classes(same):
     same("""
         from dataclasses import dataclass
@@ -27,6 +28,7 @@ def test_new_types_and_generic_classes(same):
     """)
 
 
+@pytest.mark.long
 def test_enums_named_tuples_and_exceptions_of_the_script(same):
     same("""
         import enum
@@ -85,6 +87,7 @@ def test_single_dispatch_in_the_script(same):
     """)
 
 
+@pytest.mark.long
 def test_the_script_registers_a_type_with_a_function_of_a_module(same):
     formats = """
         from functools import singledispatch
@@ -105,6 +108,7 @@ def test_the_script_registers_a_type_with_a_function_of_a_module(same):
     same(script, {"formats.py": formats})
 
 
+@pytest.mark.long
 def test_proxies_of_a_manager_as_arguments(same):
     same("""
         import multiprocessing
@@ -123,6 +127,7 @@ def test_proxies_of_a_manager_as_arguments(same):
     """)
 
 
+@pytest.mark.long
 def test_a_proxy_of_a_manager_as_an_argument_of_the_initializer(same):
     same("""
         import multiprocessing
@@ -143,6 +148,7 @@ def test_a_proxy_of_a_manager_as_an_argument_of_the_initializer(same):
     """)
 
 
+@pytest.mark.long
 def test_a_crash_is_a_broken_process_pool(same):
     same("""
         import os
@@ -157,6 +163,7 @@ def test_a_crash_is_a_broken_process_pool(same):
     """)
 
 
+@pytest.mark.long
 def test_a_crash_is_also_a_failed_job_but_an_exception_is_no_crash(same):
     script = """
         import os, signal
@@ -172,6 +179,7 @@ def test_a_crash_is_also_a_failed_job_but_an_exception_is_no_crash(same):
     assert same.run("local", script).stdout == "False False\nTrue True\n"
 
 
+@pytest.mark.long
 def test_a_result_that_exits_when_it_is_unpickled_fails_its_future(same):
     same("""
         import sys
@@ -189,6 +197,7 @@ def test_a_result_that_exits_when_it_is_unpickled_fails_its_future(same):
     """)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("method", ["terminate_workers", "kill_workers"])
 def test_the_workers_are_stopped_in_the_middle_of_a_call(same, method):
     """The control needs Python 3.14, so tests/release/test_versions.py checks this answer."""
@@ -196,6 +205,7 @@ def test_the_workers_are_stopped_in_the_middle_of_a_call(same, method):
     assert (ours.stdout, ours.stderr) == (STOPPED, "")
 
 
+@pytest.mark.long
 def test_a_crash_can_be_pickled_and_an_exception_of_the_same_name_is_no_crash(same):
     script = """
         import os, pickle, threading
@@ -215,6 +225,7 @@ def test_a_crash_can_be_pickled_and_an_exception_of_the_same_name_is_no_crash(sa
     assert same.run("local", script).stdout == "JobFailed True True\nJobFailed True False\n"
 
 
+@pytest.mark.long
 def test_an_exception_that_exits_when_it_is_unpickled_fails_its_future(same):
     same("""
         import sys
@@ -232,6 +243,7 @@ def test_an_exception_that_exits_when_it_is_unpickled_fails_its_future(same):
     """)
 
 
+@pytest.mark.long
 def test_a_study_is_taken_over_unless_its_executor_is_inside_its_block(same):
     script = """
         import time
@@ -257,6 +269,7 @@ def test_a_study_is_taken_over_unless_its_executor_is_inside_its_block(same):
     assert same.run("study", script).stdout == "[1, 2]\nTrue\nTrue 3\n"
 
 
+@pytest.mark.long
 def test_kill_workers_stops_a_call_that_ignores_signals(same):
     ignoring = "import signal; signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals()); Path("
     script = STOPPING.replace('Path("pid.new', ignoring + '"pid.new').replace(

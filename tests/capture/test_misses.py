@@ -23,6 +23,7 @@ with Pool(max_workers=2) as pool:
 """
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("lines", "counts", "warned"),
     [
@@ -35,6 +36,7 @@ def test_workers_draw_different_numbers_or_warn(tmp_path, lines, counts, warned)
     assert (done.stdout, sorted(re.findall(r"generator (\w+):", done.stderr))) == (f"{counts}\n", warned)
 
 
+@pytest.mark.long
 def test_a_statement_that_workers_do_not_repeat_is_named_until_the_initializer_has_it(tmp_path):
     script = """
         import calendar, mimetypes, time, json, sys
@@ -57,6 +59,7 @@ def test_a_statement_that_workers_do_not_repeat_is_named_until_the_initializer_h
         assert re.findall(r"call of (.*): .*initializer=", printed) == named
 
 
+@pytest.mark.long
 def test_the_ways_in_which_python_looks_are_recorded(study):
     script = """
         import glob, os
@@ -88,6 +91,7 @@ def test_the_ways_in_which_python_looks_are_recorded(study):
     study.check(computed=5)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", [3, 300_000])
 def test_calls_that_write_through_a_global_map_run_again(study, size):
     study.create(f"""
@@ -105,6 +109,7 @@ def test_calls_that_write_through_a_global_map_run_again(study, size):
     study.check(computed=3)
 
 
+@pytest.mark.long
 def test_a_library_that_reads_unseen_is_named_until_files_are_declared(study):
     study.create(
         "import sqlite3\ndef work(i): return sqlite3.connect('').execute('select 1').fetchone()\n", {"a.db": ""}
@@ -116,6 +121,7 @@ def test_a_library_that_reads_unseen_is_named_until_files_are_declared(study):
     assert "sqlite3" not in study.check(computed=0).stderr
 
 
+@pytest.mark.long
 def test_a_checkpoint_survives_a_path_that_its_call_creates_later(tmp_path):
     script = """
         import os
@@ -133,6 +139,7 @@ def test_a_checkpoint_survives_a_path_that_its_call_creates_later(tmp_path):
     assert [Comparison(tmp_path).run("study", script).stdout for _ in range(2)] == ["division by zero\n", "900\n"]
 
 
+@pytest.mark.long
 def test_workers_and_ranks_get_the_options_of_the_interpreter(desk):
     script = """
         import sys, penstock
@@ -166,6 +173,7 @@ def test_a_caught_ctrl_c_stops_the_running_calls_at_shutdown(tmp_path):
     assert Comparison(tmp_path).run("local", script).stdout == "caught\n"
 
 
+@pytest.mark.long
 def test_what_cannot_travel_gets_the_remedy(desk):
     desk.python("""
         import multiprocessing, sqlite3, penstock, pytest
@@ -180,6 +188,7 @@ def test_what_cannot_travel_gets_the_remedy(desk):
     """)
 
 
+@pytest.mark.long
 def test_a_matrix_that_scipy_reads_in_compiled_code_is_an_input(study):
     matrix = "%%MatrixMarket matrix array real general\n1 1\n{}\n".format
     study.start("import scipy.io\ndef work(i): return scipy.io.mmread('m.mtx').item()\n", {"m.mtx": matrix(1)})

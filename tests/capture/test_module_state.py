@@ -5,6 +5,7 @@ import pytest
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.long
 def test_a_seed_applies_to_an_imported_scipy_distribution(same):
     same("""
         import numpy as np
@@ -16,6 +17,7 @@ def test_a_seed_applies_to_an_imported_scipy_distribution(same):
     """)
 
 
+@pytest.mark.long
 def test_a_seed_applies_to_imported_methods_of_the_global_generators(same):
     same("""
         import random
@@ -32,6 +34,7 @@ def test_a_seed_applies_to_imported_methods_of_the_global_generators(same):
     """)
 
 
+@pytest.mark.long
 def test_an_imported_generator_is_the_one_that_its_module_seeds(same):
     noise = """
         import random
@@ -48,6 +51,7 @@ def test_an_imported_generator_is_the_one_that_its_module_seeds(same):
     same(script, {"noise.py": noise})
 
 
+@pytest.mark.long
 def test_an_imported_sentinel_keeps_its_identity(same):
     table = """
         MISSING = object()
@@ -63,6 +67,7 @@ def test_an_imported_sentinel_keeps_its_identity(same):
     same(script, {"table.py": table})
 
 
+@pytest.mark.long
 def test_a_call_changes_an_imported_dictionary_that_its_module_reads(same):
     model = """
         PARAMS = {"rate": 1}
@@ -78,6 +83,7 @@ def test_a_call_changes_an_imported_dictionary_that_its_module_reads(same):
     same(script, {"model.py": model})
 
 
+@pytest.mark.long
 def test_the_script_changes_an_imported_dictionary(same):
     config = """
         SETTINGS = {"steps": 10, "debug": True}
@@ -94,6 +100,7 @@ def test_the_script_changes_an_imported_dictionary(same):
     same(script, {"config.py": config})
 
 
+@pytest.mark.long
 def test_module_values_are_set_added_and_deleted(same):
     script = """
         import config
@@ -107,6 +114,7 @@ def test_module_values_are_set_added_and_deleted(same):
     same(script, {"config.py": "K = 1\nLIMIT = 3"})
 
 
+@pytest.mark.long
 def test_a_function_of_a_package_reads_a_value_that_a_setter_has_changed(same):
     files = {
         "lab/__init__.py": "",
@@ -130,6 +138,7 @@ def test_a_function_of_a_package_reads_a_value_that_a_setter_has_changed(same):
     same(script, files)
 
 
+@pytest.mark.long
 def test_nested_values_and_arrays_are_changed_in_place(same):
     config = """
         from types import SimpleNamespace
@@ -148,6 +157,7 @@ def test_nested_values_and_arrays_are_changed_in_place(same):
     same(script, {"config.py": config})
 
 
+@pytest.mark.long
 def test_a_value_that_two_modules_share_stays_one_object(same):
     files = {
         "config.py": "PARAMS = {'a': 1, 'b': 0}",
@@ -167,6 +177,7 @@ def test_a_value_that_two_modules_share_stays_one_object(same):
     same(script, files)
 
 
+@pytest.mark.long
 def test_rebinding_a_name_leaves_earlier_imports_of_it_alone(same):
     files = {"config.py": "K = 1\nSIZES = [1]", "model.py": "from config import K, SIZES"}
     script = """
@@ -181,6 +192,7 @@ def test_rebinding_a_name_leaves_earlier_imports_of_it_alone(same):
     same(script, files)
 
 
+@pytest.mark.long
 def test_a_module_that_is_imported_after_a_change_derives_its_values_from_the_change(same):
     files = {"config.py": "N = 2", "mesh.py": "import config\nPOINTS = list(range(config.N))"}
     script = """
@@ -194,6 +206,7 @@ def test_a_module_that_is_imported_after_a_change_derives_its_values_from_the_ch
     same(script, files)
 
 
+@pytest.mark.long
 def test_a_module_that_only_the_call_imports_sees_the_change(same):
     files = {"config.py": "N = 2", "mesh.py": "import config\nPOINTS = list(range(config.N))"}
     script = """
@@ -207,6 +220,7 @@ def test_a_module_that_only_the_call_imports_sees_the_change(same):
     same(script, files)
 
 
+@pytest.mark.long
 def test_values_that_are_equal_but_not_the_same_are_sent(same):
     script = """
         import config
@@ -218,6 +232,7 @@ def test_values_that_are_equal_but_not_the_same_are_sent(same):
     same(script, {"config.py": "N, FLAG, ZERO, ORDER = 1, 1, 0.0, {'a': 1, 'b': 2}"})
 
 
+@pytest.mark.long
 def test_class_attributes_hold_for_subclasses_and_arguments(same):
     bodies = """
         class Body:
@@ -241,6 +256,7 @@ def test_class_attributes_hold_for_subclasses_and_arguments(same):
     same(script, {"bodies.py": bodies})
 
 
+@pytest.mark.long
 def test_a_patched_function_is_used_by_its_module(same):
     model = """
         def drag(v): return v
@@ -261,6 +277,7 @@ def test_a_patched_function_is_used_by_its_module(same):
     same(script, {"model.py": model})
 
 
+@pytest.mark.long
 def test_a_function_is_wrapped_exactly_once(same):
     script = """
         import functools
@@ -281,6 +298,7 @@ def test_a_function_is_wrapped_exactly_once(same):
     same(script, {"model.py": "def energy(x): return x + 1\ndef power(x, exponent=2): return x**exponent"})
 
 
+@pytest.mark.long
 def test_methods_are_patched_and_added(same):
     solver = """
         class Solver:
@@ -299,6 +317,7 @@ def test_methods_are_patched_and_added(same):
     same(script, {"solver.py": solver})
 
 
+@pytest.mark.long
 def test_function_attributes_and_defaults_are_changed(same):
     model = """
         def damp(x, factor=1):
@@ -327,6 +346,7 @@ REGISTRY = """
 """
 
 
+@pytest.mark.long
 def test_plugins_register_once_on_import_and_in_the_script(same):
     plugin = """
         from registry import register
@@ -345,6 +365,7 @@ def test_plugins_register_once_on_import_and_in_the_script(same):
     same(script, {"registry.py": REGISTRY, "plugin.py": plugin})
 
 
+@pytest.mark.long
 def test_a_plugin_is_found_as_a_subclass(same):
     files = {
         "base.py": """
@@ -360,6 +381,7 @@ def test_a_plugin_is_found_as_a_subclass(same):
     same("import linear\nfrom base import work\n", files)
 
 
+@pytest.mark.long
 def test_a_module_holds_an_instance_of_a_class_of_the_script(same):
     script = """
         from dataclasses import dataclass
@@ -377,6 +399,7 @@ def test_a_module_holds_an_instance_of_a_class_of_the_script(same):
     same(script, {"config.py": "PRIOR = None"})
 
 
+@pytest.mark.long
 def test_an_initializer_runs_after_the_changes_of_the_script(same):
     script = """
         import config
@@ -397,6 +420,7 @@ def test_an_initializer_runs_after_the_changes_of_the_script(same):
     same(script, {"config.py": "K, MODE, TABLE = 1, 'module', None"})
 
 
+@pytest.mark.long
 def test_what_calls_change_in_a_module_lasts_from_one_map_to_the_next(same):
     script = """
         import tally
@@ -416,6 +440,7 @@ def test_what_calls_change_in_a_module_lasts_from_one_map_to_the_next(same):
     same(script, {"tally.py": "SEEN = []"})
 
 
+@pytest.mark.long
 def test_locks_connections_and_timestamps_in_a_module_cause_no_warning(same):
     services = """
         import datetime, functools, logging, os, sqlite3, sys, threading, time, uuid
@@ -443,6 +468,7 @@ def test_locks_connections_and_timestamps_in_a_module_cause_no_warning(same):
     same(script, {"services.py": services})
 
 
+@pytest.mark.long
 def test_new_workers_get_the_changes_but_do_not_repeat_an_unseeded_generator(same):
     """Fork does not support `max_tasks_per_child`, so spawn is the only control."""
     files = {"noise.py": "import random, numpy\nRNG, PLAIN, SCALE = numpy.random.default_rng(), random.Random(), 1"}
@@ -463,6 +489,7 @@ def test_new_workers_get_the_changes_but_do_not_repeat_an_unseeded_generator(sam
     assert (ours.stdout, ours.stderr) == ("(5, 5) [2, 2]\n", "")
 
 
+@pytest.mark.long
 def test_a_change_that_cannot_be_pickled_holds_or_is_named_in_a_warning(same):
     files = {"store.py": "DB = None\ndef work(x): return DB is not None"}
     script = """
@@ -476,6 +503,7 @@ def test_a_change_that_cannot_be_pickled_holds_or_is_named_in_a_warning(same):
     assert ours.stdout == "[True, True, True]\n" or "store.DB" in ours.stderr
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("method", ["get", "__getitem__"])
 def test_a_dictionary_answers_for_any_attribute(same, method):
     config = f"class Options(dict): __getattr__ = dict.{method}\nOPTIONS = Options(rate=1)"
@@ -489,6 +517,7 @@ def test_a_dictionary_answers_for_any_attribute(same, method):
     same(script, {"config.py": config})
 
 
+@pytest.mark.long
 def test_the_script_does_not_overwrite_what_calls_have_logged_in_its_new_file(same):
     script = """
         import logging
@@ -502,12 +531,14 @@ def test_the_script_does_not_overwrite_what_calls_have_logged_in_its_new_file(sa
     assert same.run("local", script).stdout == same.run("fork", script).stdout
 
 
+@pytest.mark.long
 def test_a_file_that_each_worker_would_empty_on_import_gets_a_warning(desk):
     desk.write("table.py", "FILE = open('rows.csv', 'w')\ndef add(): print(1, file=FILE, flush=True)")
     done = desk.python("import penstock, table\nwith penstock.Executor.local() as it: it.submit(table.add).result()")
     assert "opens table.FILE again" in done.stderr
 
 
+@pytest.mark.long
 def test_what_an_initializer_assigns_to_a_global_does_not_replace_its_old_value_elsewhere(same):
     same("""
         import http, math
@@ -528,6 +559,7 @@ def test_what_an_initializer_assigns_to_a_global_does_not_replace_its_old_value_
     """)
 
 
+@pytest.mark.long
 def test_a_new_setting_of_a_module_does_not_replace_equal_globals_of_the_script(same):
     script = """
         import numpy, settings
@@ -565,6 +597,7 @@ def test_workers_run_their_own_exit_handlers_but_not_those_of_imported_modules(d
     assert done.stdout == "a b c\nsummary\n"
 
 
+@pytest.mark.long
 def test_the_files_that_an_initializer_leaves_open_are_complete_after_the_shutdown(desk):
     pytest.importorskip("h5py")
     done = desk.python("""

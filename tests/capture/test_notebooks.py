@@ -61,6 +61,7 @@ def compare(cell, function):
     return ours.stdout
 
 
+@pytest.mark.long
 def test_autoreload_of_a_constant(cell, tmp_path):
     cell("%load_ext autoreload\n%autoreload 2")
     cell("import model, penstock\npool = penstock.Executor.local(max_workers=1)")
@@ -73,6 +74,7 @@ def test_autoreload_of_a_constant(cell, tmp_path):
     cell("pool.shutdown()")
 
 
+@pytest.mark.long
 def test_a_module_value_changes_between_cells(cell):
     cell("import model, penstock\npool = penstock.Executor.local(max_workers=1)")
     for value in (9.81, 1.62, 9.81):
@@ -81,6 +83,7 @@ def test_a_module_value_changes_between_cells(cell):
     cell("pool.shutdown()")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "opening",
     [
@@ -110,6 +113,7 @@ def test_a_cell_with_a_study_and_a_class_runs_again(cell, opening):
     cell("pool.shutdown()")
 
 
+@pytest.mark.long
 def test_an_edit_counts_only_once_autoreload_has_reloaded_the_module(cell, tmp_path):
     cell("%load_ext autoreload\n%autoreload 1")
     cell("""

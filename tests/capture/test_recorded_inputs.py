@@ -35,6 +35,7 @@ def build(study, name, source, step):
     shutil.copy(study.ours / name, study.control)
 
 
+@pytest.mark.long
 @needs_compiler
 @pytest.mark.parametrize(
     ("source", "script"),
@@ -53,6 +54,7 @@ def test_compiled_code_is_built_again(study, source, script):
     assert "cannot see all inputs of its compiled code" in study.check(computed=0).stderr
 
 
+@pytest.mark.long
 @needs_compiler
 @on_linux
 @pytest.mark.parametrize("call", ["ctypes.CDLL('libstep.so').step()", "subprocess.call(['./solver'])"])
@@ -74,6 +76,7 @@ def test_a_library_that_the_loader_finds_by_name_counts_with_its_place(desk, tmp
     assert "1 reused" in desk.python(script, LD_LIBRARY_PATH=f"{second}:{first}").stderr
 
 
+@pytest.mark.long
 @needs_compiler
 @on_linux
 def test_a_library_in_the_search_path_of_a_program_is_built_again(study):
@@ -87,6 +90,7 @@ def test_a_library_in_the_search_path_of_a_program_is_built_again(study):
     assert "libstep.so" in study.check(computed=3).stderr
 
 
+@pytest.mark.long
 @needs_compiler
 @on_linux
 def test_a_command_that_chooses_its_own_directory_or_libraries_runs_again_after_a_build(desk):
@@ -110,6 +114,7 @@ def test_a_command_that_chooses_its_own_directory_or_libraries_runs_again_after_
     assert "3 reused" in desk.python(script).stderr
 
 
+@pytest.mark.long
 @needs_compiler
 @on_linux
 def test_the_files_that_a_compiled_program_opens_by_itself_count(study):
@@ -142,6 +147,7 @@ def test_the_files_that_a_compiled_program_opens_by_itself_count(study):
     study.check(computed=0)
 
 
+@pytest.mark.long
 def test_the_counts_say_when_reused_calls_have_run_code_that_cannot_be_watched(study):
     study.create("""
         import multiprocessing, os
@@ -160,6 +166,7 @@ def test_the_counts_say_when_reused_calls_have_run_code_that_cannot_be_watched(s
     assert ["cannot see all inputs of its subprocesses" in line for line in lines] == [True, True, False]
 
 
+@pytest.mark.long
 def test_a_library_without_metadata_is_changed_in_place(desk):
     script = """
         import penstock, physics
@@ -175,6 +182,7 @@ def test_a_library_without_metadata_is_changed_in_place(desk):
     assert "1 reused" in done.stderr
 
 
+@pytest.mark.long
 def test_the_files_of_a_command_count_if_its_environment_has_bytes(desk):
     script = """
         import os, subprocess, penstock
@@ -187,6 +195,7 @@ def test_the_files_of_a_command_count_if_its_environment_has_bytes(desk):
         assert desk.python(script).stdout == f"{code}\n"
 
 
+@pytest.mark.long
 def test_a_progress_file_that_all_calls_overwrite_does_not_prevent_reuse(study):
     study.start("""
         from pathlib import Path
@@ -198,6 +207,7 @@ def test_a_progress_file_that_all_calls_overwrite_does_not_prevent_reuse(study):
     study.check(computed=1)
 
 
+@pytest.mark.long
 def test_calls_that_take_turns_at_one_output_make_it_again(study):
     study.create("""
         from pathlib import Path
@@ -214,6 +224,7 @@ def test_calls_that_take_turns_at_one_output_make_it_again(study):
     study.check(computed=2)
 
 
+@pytest.mark.long
 def test_a_cache_of_files_that_arguments_name_is_not_used_after_a_change(study):
     script = """
         from pathlib import Path
@@ -232,6 +243,7 @@ def test_a_cache_of_files_that_arguments_name_is_not_used_after_a_change(study):
     study.start(script, {"loaders.py": loaders}, calls=2)
 
 
+@pytest.mark.long
 def test_a_cache_may_wrap_an_imported_decorator(study):
     script = """
         import functools
@@ -256,6 +268,7 @@ def test_a_cache_may_wrap_an_imported_decorator(study):
     study.check(computed=2)
 
 
+@pytest.mark.long
 @on_linux
 def test_a_read_by_c_code_is_traced_to_a_constant_or_named_on_reuse(study):
     script = """
@@ -280,6 +293,7 @@ def test_a_read_by_c_code_is_traced_to_a_constant_or_named_on_reuse(study):
     study.check(computed=3)
 
 
+@pytest.mark.long
 def test_the_fonts_that_a_plot_keeps_open_cause_no_warning(study):
     pytest.importorskip("matplotlib")
     study.start("""
@@ -296,6 +310,7 @@ def test_the_fonts_that_a_plot_keeps_open_cause_no_warning(study):
     study.check(computed=1)
 
 
+@pytest.mark.long
 def test_a_study_without_pickled_results_checks_files_too(study):
     script = """
         from pathlib import Path
@@ -311,6 +326,7 @@ def test_a_study_without_pickled_results_checks_files_too(study):
     study.check(computed=1)
 
 
+@pytest.mark.long
 def test_declared_files_are_not_opened_while_they_are_unchanged(study):
     script = """
         import sys
@@ -378,6 +394,7 @@ CALLS = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", CALLS)
 def test_a_shared_broker_reuses_results_only_while_their_files_are_unchanged(desk, kind):
     for name, text in {**DATA, "unit.txt": "m", "lab.py": TASKS}.items():
@@ -400,6 +417,7 @@ def test_a_shared_broker_reuses_results_only_while_their_files_are_unchanged(des
     assert check(["1,2km", "7,8km", "5,6km"], "3 reused").count("3 reused, 0 to run") == 4
 
 
+@pytest.mark.long
 def test_a_variable_that_only_the_pool_has_causes_one_warning(desk):
     desk.write("lab.py", TASKS)
     desk.environment["LAB_LOGIN"] = "secret"
@@ -415,6 +433,7 @@ def test_a_variable_that_only_the_pool_has_causes_one_warning(desk):
     assert (again.stdout, again.stderr.count("cannot see the environment variable LAB_LOGIN")) == ("6 0 ()\n", 1)
 
 
+@pytest.mark.long
 def test_the_files_of_all_ranks_of_a_collective_job_count(desk):
     pytest.importorskip("mpi4py")
     tasks = """
@@ -434,6 +453,7 @@ def test_the_files_of_all_ranks_of_a_collective_job_count(desk):
     assert desk.python(script).stdout == "1 ['1,2', '7,8']\n"
 
 
+@pytest.mark.long
 def test_the_script_of_a_subprocess_names_files_modules_and_variables(study):
     script = """
         import subprocess, sys
@@ -456,6 +476,7 @@ def test_the_script_of_a_subprocess_names_files_modules_and_variables(study):
     study.check(computed=3)
 
 
+@pytest.mark.long
 def test_a_module_that_only_a_pickle_names_is_edited(study):
     script = """
         import pickle
@@ -470,6 +491,7 @@ def test_a_module_that_only_a_pickle_names_is_edited(study):
     study.check(computed=3)
 
 
+@pytest.mark.long
 def test_a_resolved_link_a_cached_line_and_variables_with_a_prefix_count(study):
     script = """
         import linecache, os
@@ -493,6 +515,7 @@ def test_a_resolved_link_a_cached_line_and_variables_with_a_prefix_count(study):
     study.check(computed=1)
 
 
+@pytest.mark.long
 def test_a_plugin_that_is_found_as_a_subclass_is_edited(study):
     files = {
         "base.py": "class Model: pass\ndef work(x): return [each().predict(x) for each in Model.__subclasses__()]",
@@ -503,6 +526,7 @@ def test_a_plugin_that_is_found_as_a_subclass_is_edited(study):
     study.check(computed=3)
 
 
+@pytest.mark.long
 def test_a_command_overwrites_an_output_that_the_call_reads(study):
     script = """
         import subprocess
@@ -518,6 +542,7 @@ def test_a_command_overwrites_an_output_that_the_call_reads(study):
     study.check(computed=0)
 
 
+@pytest.mark.long
 def test_polars_without_files_causes_no_warning(study):
     study.start("import polars\ndef work(x): return polars.DataFrame({'a': [x]}).sum().item()\n")
 
@@ -533,6 +558,7 @@ def test_a_study_warns_if_the_script_changes_its_directory_after_the_first_call(
     assert study.run(study.ours).warnings.count("calls still run in") == 1
 
 
+@pytest.mark.long
 def test_a_result_is_not_reused_if_the_path_finds_another_program(desk):
     script = """
         import subprocess, penstock
@@ -551,6 +577,7 @@ def test_a_result_is_not_reused_if_the_path_finds_another_program(desk):
     assert "4 reused" in runs[2].stderr
 
 
+@pytest.mark.long
 def test_the_counts_say_how_many_calls_continue_from_a_checkpoint(desk):
     script = """
         import os, penstock
@@ -567,6 +594,7 @@ def test_the_counts_say_how_many_calls_continue_from_a_checkpoint(desk):
     assert "2 failed, 1 of them with values saved earlier (Penstock cannot see" in desk.python(script).stderr
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("link", "name"),
     [("symlink(os.path.abspath('data'), target)", "/0.csv"), ("link('data/0.csv', target)", "")],
@@ -587,6 +615,7 @@ def test_an_input_that_is_linked_into_a_temporary_directory_counts(study, link, 
     study.check(computed=3)
 
 
+@pytest.mark.long
 def test_an_array_in_fortran_order_is_another_argument(study):
     study.create("""
         import numpy as np
@@ -599,6 +628,7 @@ def test_an_array_in_fortran_order_is_another_argument(study):
     study.check(computed=1)
 
 
+@pytest.mark.long
 def test_the_file_behind_an_external_link_of_hdf5_counts(desk):
     h5py = pytest.importorskip("h5py")
     script = """
@@ -615,6 +645,7 @@ def test_the_file_behind_an_external_link_of_hdf5_counts(desk):
         assert desk.python(script).stdout == f"{value}\n"
 
 
+@pytest.mark.long
 def test_the_counts_name_the_table_to_which_reused_calls_do_not_append(desk):
     script = """
         import penstock
@@ -625,6 +656,7 @@ def test_the_counts_name_the_table_to_which_reused_calls_do_not_append(desk):
     assert ["do not append to table.csv again" in desk.python(script).stderr for _ in range(2)] == [False, True]
 
 
+@pytest.mark.long
 def test_the_counts_name_an_output_that_the_initializer_opens(desk):
     script = """
         import penstock

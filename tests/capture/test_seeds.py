@@ -35,6 +35,7 @@ def warned(done):
     return sorted(line.partition(" draws from ")[0].split()[-1] for line in done.stderr.splitlines() if "draws" in line)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("options", "seeds"), [("'study'", [1, 2]), ("ranks=2", [1])], ids=["study", "mpi"])
 def test_only_the_calls_that_rely_on_the_seed_of_the_script_get_a_warning(desk, options, seeds):
     desk.write("model.py", MODEL)
@@ -45,6 +46,7 @@ def test_only_the_calls_that_rely_on_the_seed_of_the_script_get_a_warning(desk, 
         assert "the script's state of the random generator in model.own" in done.stderr
 
 
+@pytest.mark.long
 def test_a_seed_on_import_gets_a_warning_only_if_the_workers_do_not_repeat_it(desk):
     desk.write("settings.py", "import numpy\nnumpy.random.seed(3)\ndef inside(): return numpy.random.rand()")
     script = """
@@ -65,6 +67,7 @@ def test_a_seed_on_import_gets_a_warning_only_if_the_workers_do_not_repeat_it(de
     assert warned(desk.python(script.format("numpy.random.seed(4) or settings.inside"))) == ["inside"]
 
 
+@pytest.mark.long
 def test_mpi_calls_get_warnings_if_their_ranks_or_calls_may_draw_the_same_numbers(desk):
     desk.write(
         "noise.py",

@@ -5,6 +5,7 @@ import pytest
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.long
 def test_decimal_precision_and_rounding(same):
     same("""
         import decimal
@@ -16,6 +17,7 @@ def test_decimal_precision_and_rounding(same):
     """)
 
 
+@pytest.mark.long
 def test_numpy_errors_and_printing(same):
     same("""
         import numpy as np
@@ -30,6 +32,7 @@ def test_numpy_errors_and_printing(same):
     """)
 
 
+@pytest.mark.long
 def test_pandas_options(same):
     same("""
         import pandas as pd
@@ -41,6 +44,7 @@ def test_pandas_options(same):
     """)
 
 
+@pytest.mark.long
 def test_mpmath_precision(same):
     same("""
         import mpmath
@@ -52,6 +56,7 @@ def test_mpmath_precision(same):
     """)
 
 
+@pytest.mark.long
 def test_matplotlib_parameters(same):
     same("""
         import matplotlib
@@ -64,6 +69,7 @@ def test_matplotlib_parameters(same):
     """)
 
 
+@pytest.mark.long
 def test_warning_filters(same):
     same("""
         import warnings
@@ -83,6 +89,7 @@ def test_warning_filters(same):
     """)
 
 
+@pytest.mark.long
 def test_limits_of_the_interpreter(same):
     same("""
         import sys
@@ -97,6 +104,7 @@ def test_limits_of_the_interpreter(same):
     """)
 
 
+@pytest.mark.long
 def test_a_setting_of_the_initializer_overrides_the_script(same):
     same("""
         import decimal
@@ -114,6 +122,7 @@ def test_a_setting_of_the_initializer_overrides_the_script(same):
     """)
 
 
+@pytest.mark.long
 def test_a_call_reads_the_command_line(same):
     script = """
         import sys
@@ -124,6 +133,7 @@ def test_a_call_reads_the_command_line(same):
     same(script, arguments=["2.5", "two words"])
 
 
+@pytest.mark.long
 def test_a_module_parses_the_command_line_on_import(same):
     options = """
         import argparse
@@ -135,6 +145,7 @@ def test_a_module_parses_the_command_line_on_import(same):
     same("from options import work\n", {"options.py": options}, ["--sigma", "0.5"])
 
 
+@pytest.mark.long
 def test_the_script_sets_a_variable_before_it_imports_a_module(same):
     script = """
         import os
@@ -147,6 +158,7 @@ def test_the_script_sets_a_variable_before_it_imports_a_module(same):
     same(script, {"units.py": "import os\nSYSTEM = os.environ.get('LAB_UNITS', 'imperial')"})
 
 
+@pytest.mark.long
 def test_a_variable_that_a_call_sets_reaches_subprocesses_and_later_calls(same):
     same("""
         import os, subprocess

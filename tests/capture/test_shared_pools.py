@@ -42,6 +42,7 @@ def run(desk, script, *arguments, **variables):
     return desk.run(sys.executable, desk.write("script.py", script), *arguments, **variables)
 
 
+@pytest.mark.long
 @POOLS
 def test_changed_state_is_named_in_a_warning_and_not_sent(desk, allowed, options):
     start_pool(desk, allowed)
@@ -58,6 +59,7 @@ def test_changed_state_is_named_in_a_warning_and_not_sent(desk, allowed, options
         assert files_containing(secret.encode(), desk.directory) == []
 
 
+@pytest.mark.long
 def test_state_is_sent_on_request_and_does_not_reach_the_next_program(desk):
     start_pool(desk)
     done = run(desk, CHANGING.format(options="pickled=True, state=True"), "2.5", LAB_PASSWORD="abc", LAB_LABEL="")
@@ -88,6 +90,7 @@ def test_the_authkey_is_not_sent_even_on_request(desk):
     assert files_containing(authkey.encode(), desk.daemon.folder) == []
 
 
+@pytest.mark.long
 def test_changes_to_an_imported_object_reach_the_pool_without_a_request(desk):
     start_pool(desk)
     script = """
@@ -106,6 +109,7 @@ def test_changes_to_an_imported_object_reach_the_pool_without_a_request(desk):
     assert (done.stdout, done.stderr) == ("[500, 1000]\n" * 2, "")
 
 
+@pytest.mark.long_except("any")
 @POOLS
 def test_a_script_that_changes_nothing_gets_no_warning(desk, allowed, options):
     start_pool(desk, allowed, CONFIG.replace("len(sys.argv[1:])", "0"))  # Only the script reads the command line.
@@ -118,6 +122,7 @@ def test_a_script_that_changes_nothing_gets_no_warning(desk, allowed, options):
     assert (done.stdout, done.stderr) == ("[0, 1, 2]\n", "")
 
 
+@pytest.mark.long
 def test_a_pool_of_an_earlier_release_reseeds_global_generators_that_have_no_seed(desk):
     desk.pool("--allow", "*", program=OldRelease(desk.directory / "old", FIFTH).program)
     done = desk.python("""
@@ -137,6 +142,7 @@ def test_a_pool_of_an_earlier_release_reseeds_global_generators_that_have_no_see
     assert done.stdout == "[False, False, False, True]\n"
 
 
+@pytest.mark.long
 def test_a_pool_of_0_4_0_takes_copies_of_imported_objects_and_refuses_state(desk):
     desk.write("config.py", CONFIG)
     desk.pool("--allow", "*", program=OldRelease(desk.directory / "old", FOURTH).program)

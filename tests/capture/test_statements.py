@@ -5,6 +5,7 @@ import pytest
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.long
 def test_parts_of_imported_objects_and_views_keep_their_identity(same):
     script = """
         import numpy as np
@@ -25,6 +26,7 @@ def test_parts_of_imported_objects_and_views_keep_their_identity(same):
     same(script, {"config.py": config})
 
 
+@pytest.mark.long
 def test_attributes_of_cached_and_thread_local_objects_are_set(same):
     config = """
         import functools, threading, types
@@ -47,6 +49,7 @@ def test_attributes_of_cached_and_thread_local_objects_are_set(same):
     same(script, {"config.py": config})
 
 
+@pytest.mark.long
 def test_later_changes_of_the_script_do_not_undo_those_of_the_initializer_or_the_calls(same):
     model = """
         K, SEEN, SQUARES = 1, [], {}
@@ -71,6 +74,7 @@ def test_later_changes_of_the_script_do_not_undo_those_of_the_initializer_or_the
     same(script, {"model.py": model})
 
 
+@pytest.mark.long
 def test_a_module_has_chosen_its_function_before_the_script_changed_the_flag(same):
     model = """
         import config
@@ -83,6 +87,7 @@ def test_a_module_has_chosen_its_function_before_the_script_changed_the_flag(sam
     same(script, {"config.py": "FAST = False", "model.py": model})
 
 
+@pytest.mark.long
 def test_loggers_write_to_the_file_of_the_script(same):
     same("""
         import logging
@@ -102,6 +107,7 @@ def test_loggers_write_to_the_file_of_the_script(same):
     """)
 
 
+@pytest.mark.long
 def test_setters_decorators_and_assignments_of_libraries_are_repeated(same):
     same("""
         import builtins, calendar, mimetypes
@@ -121,6 +127,7 @@ def test_setters_decorators_and_assignments_of_libraries_are_repeated(same):
     """)
 
 
+@pytest.mark.long
 def test_django_is_set_up_before_its_models_are_imported(same):
     script = """
         import django
@@ -148,6 +155,7 @@ def test_a_setter_with_computed_arguments_is_named_in_a_warning(same):
     assert same.run("local", script).stderr.count("calendar.setfirstweekday in line") == 1
 
 
+@pytest.mark.long
 def test_functions_and_enums_of_the_script_are_found_by_computed_names(same):
     same("""
         import enum, sys
@@ -164,6 +172,7 @@ def test_functions_and_enums_of_the_script_are_found_by_computed_names(same):
     """)
 
 
+@pytest.mark.long
 def test_views_stay_attached_after_the_script_has_written_to_them(same):
     model = """
         import numpy as np
@@ -190,6 +199,7 @@ def test_views_stay_attached_after_the_script_has_written_to_them(same):
     same(script, {"model.py": model})
 
 
+@pytest.mark.long
 def test_filters_loggers_and_globals_of_workers_survive_other_changes_of_the_script(same):
     same("""
         import logging, random, warnings
@@ -218,6 +228,7 @@ def test_filters_loggers_and_globals_of_workers_survive_other_changes_of_the_scr
     """)
 
 
+@pytest.mark.long
 def test_a_class_of_the_script_registers_under_one_of_its_attributes(same):
     base = """
         class Model:
@@ -236,6 +247,7 @@ def test_a_class_of_the_script_registers_under_one_of_its_attributes(same):
     same(script, {"base.py": base})
 
 
+@pytest.mark.long
 def test_a_setter_of_a_library_inside_a_function_of_the_user_is_named_in_a_warning(same):
     config = "import calendar\ndef setup(): calendar.setfirstweekday(6)"
     script = "import calendar, config\nconfig.setup()\ndef work(x): return calendar.firstweekday()\n"

@@ -24,6 +24,7 @@ WITH_OUTPUTS = """
 """
 
 
+@pytest.mark.long
 def test_one_of_300_files_in_the_arguments_changes(study):
     script = """
         def total(path):
@@ -38,6 +39,7 @@ def test_one_of_300_files_in_the_arguments_changes(study):
     assert "total: 299 reused, 1 to run (changed: data/17.csv)" in study.check(computed=1).stderr
 
 
+@pytest.mark.long
 def test_a_name_is_built_from_an_index(study):
     study.start(BY_INDEX, DATA)
     study.write("data/0.csv", "7,8")  # The worker has read this file before it ran the other calls.
@@ -45,6 +47,7 @@ def test_a_name_is_built_from_an_index(study):
     study.check(computed=1)
 
 
+@pytest.mark.long
 def test_a_file_is_changed_but_keeps_its_size_and_modification_time(study):
     def overwrite(copy):
         before = (copy / "data/1.csv").stat()
@@ -56,6 +59,7 @@ def test_a_file_is_changed_but_keeps_its_size_and_modification_time(study):
     study.check(computed=1)
 
 
+@pytest.mark.long
 def test_only_some_calls_read_a_file_that_a_global_names(study):
     script = """
         from pathlib import Path
@@ -70,6 +74,7 @@ def test_only_some_calls_read_a_file_that_a_global_names(study):
     study.check(computed=2)
 
 
+@pytest.mark.long
 def test_cached_loaders_open_their_files_in_the_first_call_only(study):
     loaders = """
         from pathlib import Path
@@ -100,6 +105,7 @@ def test_cached_loaders_open_their_files_in_the_first_call_only(study):
     study.check(computed=3)
 
 
+@pytest.mark.long
 def test_the_initializer_reads_a_file(study):
     script = """
         from pathlib import Path
@@ -119,6 +125,7 @@ def test_the_initializer_reads_a_file(study):
     study.check(computed=3)
 
 
+@pytest.mark.long
 def test_a_module_that_the_call_imports_reads_a_file(study):
     script = """
         def work(x):
@@ -131,6 +138,7 @@ def test_a_module_that_the_call_imports_reads_a_file(study):
     study.check(computed=3)
 
 
+@pytest.mark.long
 def test_files_appear_in_and_disappear_from_listed_directories(study):
     script = """
         import glob, os
@@ -149,6 +157,7 @@ def test_files_appear_in_and_disappear_from_listed_directories(study):
     study.check(computed=1)
 
 
+@pytest.mark.long
 def test_optional_files_appear_and_disappear(study):
     script = """
         import os
@@ -171,6 +180,7 @@ def test_optional_files_appear_and_disappear(study):
     study.check(computed=3)
 
 
+@pytest.mark.long
 def test_an_sqlite_database_changes(study):
     create = """
         import sqlite3
@@ -197,6 +207,7 @@ HDF5 = """
 """
 
 
+@pytest.mark.long
 def test_an_hdf5_file_is_named_inside_an_argument(study):
     script = """
         from pathlib import Path
@@ -215,6 +226,7 @@ def test_an_hdf5_file_is_named_inside_an_argument(study):
     study.check(computed=1)
 
 
+@pytest.mark.long
 def test_a_read_by_c_code_is_noticed_or_causes_one_warning(study):
     script = """
         def work(i):
@@ -234,6 +246,7 @@ def test_a_read_by_c_code_is_noticed_or_causes_one_warning(study):
         study.check(computed=1)
 
 
+@pytest.mark.long
 def test_pyarrow_and_polars_read_files_in_the_arguments(study):
     create = """
         import polars
@@ -257,6 +270,7 @@ def test_pyarrow_and_polars_read_files_in_the_arguments(study):
     study.check(computed=2)
 
 
+@pytest.mark.long
 def test_a_subprocess_has_files_on_its_command_line(study):
     script = """
         import subprocess
@@ -271,6 +285,7 @@ def test_a_subprocess_has_files_on_its_command_line(study):
     study.check(computed=3)
 
 
+@pytest.mark.long
 def test_deleted_and_overwritten_outputs_are_made_again(study):
     study.start(WITH_OUTPUTS, DATA)
     study.remove("out/0.txt")
@@ -279,6 +294,7 @@ def test_deleted_and_overwritten_outputs_are_made_again(study):
     study.check(computed=0)
 
 
+@pytest.mark.long
 def test_an_output_is_renamed_into_place(study):
     script = """
         import os
@@ -293,6 +309,7 @@ def test_an_output_is_renamed_into_place(study):
     study.check(computed=1)
 
 
+@pytest.mark.long
 def test_going_back_to_an_earlier_parameter_restores_its_outputs(study):
     script = """
         import sys
@@ -328,6 +345,7 @@ def test_a_second_stage_reads_the_outputs_of_the_first(study):
     study.check(computed=2)
 
 
+@pytest.mark.long
 def test_logs_and_temporary_files_are_no_dependencies(study):
     script = """
         import os, tempfile
@@ -350,6 +368,7 @@ def test_logs_and_temporary_files_are_no_dependencies(study):
     assert not (study.ours / "calls.log").exists()
 
 
+@pytest.mark.long
 def test_a_copied_project_keeps_its_results_and_checks_its_own_files(study):
     study.start(WITH_OUTPUTS, DATA)
     study.ours = shutil.copytree(study.ours, study.ours.with_name("copied"), copy_function=shutil.copy)
@@ -358,6 +377,7 @@ def test_a_copied_project_keeps_its_results_and_checks_its_own_files(study):
     study.check(computed=1)
 
 
+@pytest.mark.long
 def test_a_checkpoint_is_dropped_if_its_input_has_changed(study):
     script = """
         from pathlib import Path
@@ -380,6 +400,7 @@ def test_a_checkpoint_is_dropped_if_its_input_has_changed(study):
     assert study.run(study.ours).stdout == "('continued', '1,2')\n('continued', '7,8')\n"
 
 
+@pytest.mark.long
 def test_checking_10_000_unchanged_files_opens_none_of_them(study, tmp_path):
     script = """
         import sys
@@ -402,6 +423,7 @@ def test_checking_10_000_unchanged_files_opens_none_of_them(study, tmp_path):
     assert (study.ours / "opened.log").read_text() == "0"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("files", [[], ["wing"]])
 def test_the_files_of_penstock_are_no_inputs_if_a_call_names_the_study_directory(desk, files):
     script = f"""
@@ -418,6 +440,7 @@ def test_the_files_of_penstock_are_no_inputs_if_a_call_names_the_study_directory
     assert desk.python(script).stdout.strip() == "fine"
 
 
+@pytest.mark.long
 def test_a_directory_of_the_user_is_an_input_even_if_it_is_called_penstock_study(desk):
     script = """
         import subprocess, penstock
@@ -432,6 +455,7 @@ def test_a_directory_of_the_user_is_an_input_even_if_it_is_called_penstock_study
         assert desk.python(script).stdout.strip() == mesh
 
 
+@pytest.mark.long
 def test_a_file_that_a_submitted_function_of_a_library_reads_is_an_input(desk):
     script = """
         import penstock, subprocess

@@ -8,6 +8,7 @@ from kit.same_answer import files_containing
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.long
 def test_only_libraries_that_the_call_imports_count(study):
     study.install("labcore", "1.0", "STEP = 1")
     study.install("labfit", "1.0", "import labcore\ndef fit(x): return x + labcore.STEP", requires=["labcore"])
@@ -27,6 +28,7 @@ def test_only_libraries_that_the_call_imports_count(study):
     assert "labcore" in study.check(computed=3).stderr
 
 
+@pytest.mark.long
 def test_a_library_is_imported_inside_the_call(study):
     study.install("labfit", "1.0", "STEP = 1")
     study.start("""
@@ -38,6 +40,7 @@ def test_a_library_is_imported_inside_the_call(study):
     study.check(computed=3)
 
 
+@pytest.mark.long
 def test_a_version_stands_for_code_and_libraries_but_not_for_files(study):
     script = """
         from pathlib import Path
@@ -59,6 +62,7 @@ def test_a_version_stands_for_code_and_libraries_but_not_for_files(study):
     study.check(computed=2)
 
 
+@pytest.mark.long
 def test_only_variables_that_a_call_reads_count(study):
     study.environment |= {"LAB_SCALE": "2", "LAB_UNUSED": "a"}
     study.start("""
@@ -75,6 +79,7 @@ def test_only_variables_that_a_call_reads_count(study):
     study.check(computed=1)
 
 
+@pytest.mark.long
 def test_a_variable_counts_if_a_module_reads_it_on_import_but_not_if_a_library_does(study):
     study.install("labfit", "1.0", "import os\ndef fit(x): return x if os.getenv('LAB_COLOURS') else +x")
     study.environment |= {"LAB_SCALE": "2", "LAB_COLOURS": "dark"}
@@ -91,6 +96,7 @@ def test_a_variable_counts_if_a_module_reads_it_on_import_but_not_if_a_library_d
     study.check(computed=3)
 
 
+@pytest.mark.long
 def test_the_order_of_dictionaries_and_keyword_arguments_counts(study):
     script = """
         WEIGHTS = {"u": 1, "v": 2}
@@ -115,6 +121,7 @@ def test_the_order_of_dictionaries_and_keyword_arguments_counts(study):
     study.check(computed=3)
 
 
+@pytest.mark.long
 def test_module_values_library_settings_and_the_command_line_count(study):
     script = """
         import decimal, sys
@@ -135,6 +142,7 @@ def test_module_values_library_settings_and_the_command_line_count(study):
     study.check(computed=3)
 
 
+@pytest.mark.long
 def test_timestamps_locks_and_caches_in_a_module_do_not_prevent_reuse(study):
     model = """
         import logging, threading, time
@@ -164,6 +172,7 @@ def test_timestamps_locks_and_caches_in_a_module_do_not_prevent_reuse(study):
     study.check(computed=0)
 
 
+@pytest.mark.long
 def test_equal_calls_are_separate_samples(study):
     script = """
         import random
@@ -203,6 +212,7 @@ def test_a_later_repetition_is_reused_with_one_note(study):
     assert "seed" in note
 
 
+@pytest.mark.long
 def test_stored_results_are_instances_of_the_classes_of_the_script(study):
     script = """
         import enum
@@ -231,6 +241,7 @@ def test_stored_results_are_instances_of_the_classes_of_the_script(study):
     study.check(computed=3)
 
 
+@pytest.mark.long
 def test_a_module_value_changes_while_the_executor_is_open(study):
     script = """
         import model
@@ -244,6 +255,7 @@ def test_a_module_value_changes_while_the_executor_is_open(study):
     study.check(computed=2)
 
 
+@pytest.mark.long
 def test_a_worker_with_a_stale_cache_does_not_spoil_the_study(study):
     loaders = """
         import functools, pathlib
@@ -268,6 +280,7 @@ def test_a_worker_with_a_stale_cache_does_not_spoil_the_study(study):
     study.start(script, {"loaders.py": loaders}, calls=4)
 
 
+@pytest.mark.long
 def test_a_worker_with_a_module_from_before_a_reload_does_not_spoil_the_study(study):
     script = """
         import importlib, sys
@@ -288,6 +301,7 @@ def test_a_worker_with_a_module_from_before_a_reload_does_not_spoil_the_study(st
     study.start(script, calls=4)
 
 
+@pytest.mark.long
 def test_the_study_directory_holds_no_secret_of_the_program(study):
     script = """
         import multiprocessing, os, sys
@@ -312,6 +326,7 @@ def test_the_study_directory_holds_no_secret_of_the_program(study):
     assert files_containing((study.ours / "authkey.log").read_bytes(), study.ours / "study") == []
 
 
+@pytest.mark.long
 def test_the_script_gives_a_module_a_new_generator_for_each_map(study):
     script = """
         import random
@@ -325,6 +340,7 @@ def test_the_script_gives_a_module_a_new_generator_for_each_map(study):
     study.start(script, {"model.py": "import random\nRNG = random.Random()\ndef draw(x): return x * RNG.random()"})
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "answer",
     [
@@ -361,6 +377,7 @@ def test_a_module_value_counts_although_no_code_names_it(study, answer):
     study.check(computed=3)
 
 
+@pytest.mark.long
 def test_a_saved_model_reads_a_module_that_only_the_script_imports(study):
     script = """
         import pickle, sys

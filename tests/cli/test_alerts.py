@@ -36,6 +36,7 @@ def selectors(expression: str) -> Iterator[promql_parser.VectorSelector]:
             yield part
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_every_metric_that_a_rule_or_a_panel_uses_comes_from_a_daemon_with_a_pool(shell: Shell, tmp_path: Path) -> None:
     shell.ok("queue", "create", "gone")
@@ -138,6 +139,7 @@ def check(alert: str, trouble: dict[str, tuple[float, float]], expected: tuple[i
     }
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @needs_promtool
 def test_each_alert_fires_and_clears(tmp_path: Path) -> None:

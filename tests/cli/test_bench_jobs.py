@@ -27,12 +27,14 @@ def test_the_cases_with_jobs_measure_pools_and_leave_nothing_behind(shell: Any) 
     assert not [each for each in shell.json("queue", "list") if each["name"].startswith("bench-")]
 
 
+@pytest.mark.long
 def test_mpi_batches_are_measured_beside_plain_batches_and_mpi4py_futures(shell: Any) -> None:
     (row,) = shell.json("bench", "--cases", "mpi_batches", "--messages", "100")
     assert row["jobs"] == 300
     assert all(row[column] > 0 for column in ("rate", *COLUMNS["mpi_batches"]))
 
 
+@pytest.mark.long
 def test_collective_jobs_are_measured_beside_one_mpiexec_each(shell: Any) -> None:
     (row,) = shell.json("bench", "--cases", "collective_jobs", "--messages", "20")
     assert (row["jobs"], row["over_mpiexec"] > 0) == (60, True)

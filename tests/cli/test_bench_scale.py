@@ -34,7 +34,7 @@ def setting(daemon: Any, name: str, monkeypatch: pytest.MonkeyPatch) -> Any:
         yield Setting(client, [daemon.endpoint], 1, 100, "fsync", name, 2_000, 0.2, daemon)
 
 
-@pytest.mark.long_except("queues")
+@pytest.mark.long
 @pytest.mark.parametrize(("case", "made"), [("queues", 20), ("groups", 5)])
 def test_publishing_to_one_of_many_is_measured_against_a_lone_one(setting: Setting, case: str, made: int) -> None:
     row = scale_cases.SCALE_CASES[case](setting)
@@ -78,6 +78,7 @@ def test_a_table_is_loaded_and_changed_while_others_publish(setting: Setting, mo
     assert all(row[column] > 0 for column in ("rate", *table_cases.COLUMNS["tables"]) if column != "rss_growth_mb")
 
 
+@pytest.mark.long
 def test_a_study_is_measured_from_its_first_job_to_its_table(setting: Setting) -> None:
     row = study_case.study(setting)
     assert (row["jobs"], row["failed"]) == (2_000, 2)

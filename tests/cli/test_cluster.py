@@ -101,6 +101,7 @@ def role_of(record: dict[str, Any], node: int) -> str | None:
     return next((member["role"] for member in record["members"] if member["node"] == node), None)
 
 
+@pytest.mark.long
 def test_status_is_that_of_the_primary_whichever_node_is_asked(cluster: PrivateCluster) -> None:
     wait_until(  # there may be an election between two of the answers
         lambda: {status(Shell(endpoint))["node"] for endpoint in cluster.endpoints} == {cluster.primary()},
@@ -125,6 +126,7 @@ def test_a_daemon_alone_is_a_cluster_of_one(daemon: Any) -> None:
     assert [(member["node"], member["role"]) for member in record["members"]] == [(1, "primary")]
 
 
+@pytest.mark.long
 def test_status_is_that_of_the_daemon_that_is_asked(cluster: PrivateCluster) -> None:
     primary = cluster.nodes[cluster.settle()].listen
     for node, daemon in cluster.nodes.items():
@@ -165,6 +167,7 @@ def test_a_backup_is_refused_by_the_cluster_and_good_for_going_on_alone(
     assert [it["body"] for it in Shell(node.listen).json("pull", "work", *PULL)] == ["kept"]
 
 
+@pytest.mark.long
 def test_node_list_asks_every_node_itself(cluster: PrivateCluster, shell: Shell) -> None:
     rows = node_list(shell, 3)
     assert [(row["node"], row["pid"]) for row in rows] == [(node, it.pid) for node, it in sorted(cluster.nodes.items())]
@@ -175,6 +178,7 @@ def test_node_list_asks_every_node_itself(cluster: PrivateCluster, shell: Shell)
         assert all(type(row[column]) is int for column in ("applied", "lag", "lag_bytes", "heard_ms")), row
 
 
+@pytest.mark.long
 def test_a_snapshot_is_made_on_every_node_or_on_one(cluster: PrivateCluster, shell: Shell) -> None:
     shell.ok("queue", "create", "snapshots")
     rows = shell.json("cluster", "snapshot")
@@ -187,6 +191,7 @@ def test_a_snapshot_is_made_on_every_node_or_on_one(cluster: PrivateCluster, she
     assert [line.split("\t")[0] for line in lines] == ["2"]
 
 
+@pytest.mark.long
 def test_a_snapshot_reports_a_node_that_is_down_and_is_made_on_the_others(
     own_cluster: PrivateCluster,
 ) -> None:
@@ -197,6 +202,7 @@ def test_a_snapshot_reports_a_node_that_is_down_and_is_made_on_the_others(
     assert "node 3 wrote no checkpoint" in done.stderr
 
 
+@pytest.mark.long
 def test_transfer_makes_another_node_the_primary(cluster: PrivateCluster, shell: Shell) -> None:
     primary = cluster.settle(lag_max=0)
     other = next(node for node in cluster.nodes if node != primary)
@@ -205,7 +211,7 @@ def test_transfer_makes_another_node_the_primary(cluster: PrivateCluster, shell:
     assert cluster.primary() == other
 
 
-@pytest.mark.long_except("dead")
+@pytest.mark.long
 @pytest.mark.parametrize("number", [signal.SIGSTOP, signal.SIGKILL], ids=["frozen", "dead"])
 def test_a_transfer_to_a_node_that_does_not_answer_says_who_is_the_primary(
     own_cluster: PrivateCluster, number: signal.Signals
@@ -223,6 +229,7 @@ def test_a_transfer_to_a_node_that_does_not_answer_says_who_is_the_primary(
     assert f"node {other} has not taken over: node {primary} is the primary" in refused.stderr
 
 
+@pytest.mark.long_except("words0")
 @pytest.mark.parametrize("words", [("transfer", "9"), ("remove", "9", "--yes")])
 def test_a_node_that_is_no_member_is_not_found(shell: Shell, words: tuple[str, ...]) -> None:
     done = shell("cluster", *words)
@@ -230,6 +237,7 @@ def test_a_node_that_is_no_member_is_not_found(shell: Shell, words: tuple[str, .
     assert "node 9" in done.stderr
 
 
+@pytest.mark.long
 def test_removing_a_node_asks_first(shell: Shell) -> None:
     assert shell("cluster", "remove", "1").returncode == 2
     assert len(status(shell)["members"]) == 3
@@ -240,6 +248,7 @@ def test_crashing_a_node_asks_first(cluster: PrivateCluster, shell: Shell) -> No
     assert all(daemon.running for daemon in cluster.nodes.values())
 
 
+@pytest.mark.long
 def test_after_a_crash_of_the_primary_everything_goes_on(own_cluster: PrivateCluster) -> None:
     shell = shell_of(own_cluster)
     shell.ok("queue", "create", "work")
@@ -262,6 +271,7 @@ def test_a_replica_that_is_named_is_crashed(own_cluster: PrivateCluster) -> None
     assert own_cluster.nodes[replica].wait() == -9
 
 
+@pytest.mark.long
 def test_below_a_quorum_nothing_is_acknowledged_and_local_reads_are_answered(own_cluster: PrivateCluster) -> None:
     shell = shell_of(own_cluster)
     shell.ok("queue", "create", "work")
@@ -289,6 +299,7 @@ def test_below_a_quorum_nothing_is_acknowledged_and_local_reads_are_answered(own
     assert re.match(r"read from one node at log entry \d+, \d+ ms after its last contact", read.stderr)
 
 
+@pytest.mark.long
 def test_a_new_node_learns_first_and_then_votes(own_cluster: PrivateCluster) -> None:
     shell = shell_of(own_cluster)
     client, listen, publish = own_cluster.add(4)
@@ -307,6 +318,7 @@ def ports() -> Iterator[ReservedPorts]:
     held.close()
 
 
+@pytest.mark.long
 def test_a_daemon_that_was_alone_becomes_a_cluster_with_all_it_has(tmp_path: Path, ports: ReservedPorts) -> None:
     first, second = ((ports.endpoint(), ports.endpoint(), ports.endpoint()) for _ in range(2))
     with PrivateDaemon(folder=tmp_path / "one", listen=first[0]) as daemon:
@@ -329,6 +341,7 @@ def test_a_daemon_that_was_alone_becomes_a_cluster_with_all_it_has(tmp_path: Pat
         assert [it["body"] for it in Shell(other.endpoint).json("pull", "work", *PULL)] == ["kept"]
 
 
+@pytest.mark.long
 def test_a_node_keeps_its_address_with_its_id_and_moves_only_alone(
     own_cluster: PrivateCluster, ports: ReservedPorts, tmp_path: Path
 ) -> None:
@@ -351,6 +364,7 @@ def test_a_node_keeps_its_address_with_its_id_and_moves_only_alone(
         Shell(alone.endpoint).ok("push", "work", "one")
 
 
+@pytest.mark.long
 def test_a_live_node_is_not_removed_while_another_one_is_dead(own_cluster: PrivateCluster) -> None:
     shell = shell_of(own_cluster)
     primary = own_cluster.settle(lag_max=0)
@@ -395,6 +409,7 @@ def force_new(cluster: PrivateCluster, node: int, *words: str) -> tuple[str, ...
     return ("cluster", "force-new", "--config", config, "--data", data, *words)
 
 
+@pytest.mark.long
 def test_force_new_continues_with_one_node_after_the_majority_is_lost(own_cluster: PrivateCluster) -> None:
     shell = shell_of(own_cluster)
     shell.ok("queue", "create", "work")
@@ -411,6 +426,7 @@ def test_force_new_continues_with_one_node_after_the_majority_is_lost(own_cluste
     assert [member["node"] for member in status(alone)["members"]] == [left]
 
 
+@pytest.mark.long
 def test_force_new_says_that_revoked_keys_may_be_valid_again() -> None:
     with closing(PrivateCluster(1, "auth = true\n")) as cluster:
         cluster.nodes[1].start()
@@ -517,6 +533,7 @@ def test_a_new_node_learns_from_any_member_who_the_others_are(own_cluster: Priva
         assert status(shell)["spare"] == 1
 
 
+@pytest.mark.long
 def test_what_init_writes_for_three_hosts_is_a_cluster_and_a_removed_node_is_cut_off(
     tmp_path: Path, ports: ReservedPorts
 ) -> None:

@@ -33,6 +33,7 @@ def leaves(node: click.Command, path: tuple[str, ...] = ()) -> list[tuple[tuple[
 LEAVES = leaves(cli)
 
 
+@pytest.mark.slow
 def test_the_version_is_that_of_the_package() -> None:
     done = penstock("--version")
     assert (done.returncode, done.stdout.split()[-1]) == (0, VERSION)
@@ -107,6 +108,7 @@ def test_what_destroys_asks_unless_yes(group: str, name: str) -> None:
         assert "--yes" in {word for option in node.commands[name].params for word in option.opts}
 
 
+@pytest.mark.long_except("words2-'many' (give an integer")
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "says"),
@@ -156,6 +158,7 @@ def test_errors_are_json_with_json() -> None:
     assert set(json.loads(done.stderr)["error"]) == {"code", "message", "hint", "retryable"}
 
 
+@pytest.mark.slow
 def test_without_a_daemon_the_exit_code_is_5_and_the_hint_is_how_to_start_one(tmp_path: object) -> None:
     done = penstock("status", "--endpoint", f"ipc://{tmp_path}/none", "--timeout", "300ms")
     assert done.returncode == 5
@@ -202,16 +205,19 @@ def test_completion_prints_a_script_for_each_shell(shell: str) -> None:
     assert "_PENSTOCK_COMPLETE" in done.stdout
 
 
+@pytest.mark.slow
 def test_completion_completes_verbs() -> None:
     done = penstock(_PENSTOCK_COMPLETE="bash_complete", COMP_WORDS="penstock queue c", COMP_CWORD="2")
     assert {line.split(",")[1] for line in done.stdout.split()} == {"create", "configure"}
 
 
+@pytest.mark.slow
 def test_completion_shows_each_command_once() -> None:
     done = penstock(_PENSTOCK_COMPLETE="bash_complete", COMP_WORDS="penstock schedule re", COMP_CWORD="2")
     assert {line.split(",")[1] for line in done.stdout.split()} == {"resume"}  # and not `remove`
 
 
+@pytest.mark.slow
 def test_completion_shows_no_errors() -> None:
     for line in ("penstock frobnicate x", "penstock queue frobnicate x", "penstock submit --ti"):
         done = penstock(_PENSTOCK_COMPLETE="bash_complete", COMP_WORDS=line, COMP_CWORD="2")
@@ -253,6 +259,7 @@ def test_a_terminated_command_exits_143_even_if_another_exception_replaced_the_e
     assert subprocess.run([sys.executable, "-c", code], timeout=60, check=False).returncode == 143
 
 
+@pytest.mark.slow
 def test_the_help_names_the_defaults() -> None:
     text = " ".join(penstock("queue", "create", "--help").stdout.split())
     assert "How long outcomes of jobs are kept. [default: 1d]" in text

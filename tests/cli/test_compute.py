@@ -24,6 +24,7 @@ pytestmark = pytest.mark.slow
 CASES = ("publish", "publish_batches", "consume", "pipeline", "senders", "latency", "delivery")
 
 
+@pytest.mark.long
 def test_a_detached_pool_works_shows_in_status_and_stops(
     shell: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -75,7 +76,6 @@ def test_log_without_detach_is_usage(shell: Any) -> None:
     assert shell("pool", "start", "--log", "x").returncode == 2
 
 
-@pytest.mark.quick
 def test_the_demo_forecasts_and_every_result_agrees_with_polyfit(shell: Any) -> None:
     done = shell("demo", "forecast", "--jobs", "200", "--json")
     assert done.returncode == 0, done.stderr
@@ -92,6 +92,7 @@ def test_the_demo_forecasts_and_every_result_agrees_with_polyfit(shell: Any) -> 
     assert report["past_error"] < 1 < macro["past_error"], "the real series are not the generated ones from 0 to 1"
 
 
+@pytest.mark.long
 def test_the_demo_loses_no_forecast_when_its_primary_is_killed(shell):
     done = shell("demo", "forecast", "--failover", "--jobs", "4000")
     assert done.returncode == 0, done.stderr
@@ -120,6 +121,7 @@ def test_a_terminated_demo_leaves_neither_folder_nor_process(shell: Any, tmp_pat
     assert [each for each in alive if each.status() != psutil.STATUS_ZOMBIE] == []
 
 
+@pytest.mark.long
 def test_the_demo_shows_some_results(shell: Any) -> None:
     done = shell("demo", "forecast", "--jobs", "20", "--ranks", "1")
     assert done.returncode == 0, done.stderr
@@ -128,7 +130,7 @@ def test_the_demo_shows_some_results(shell: Any) -> None:
     assert done.stderr.count("MPI rank 0 computed 20 jobs") == 2
 
 
-@pytest.mark.long_except("publish_batches", "pipeline", "latency")
+@pytest.mark.long_except("publish_batches")
 @pytest.mark.parametrize("case", CASES)
 def test_each_case_of_the_benchmark_gives_its_object(shell: Any, case: str) -> None:
     # On the test's broker and with few messages: the shape and the counting, not the speed.
@@ -143,6 +145,7 @@ def test_each_case_of_the_benchmark_gives_its_object(shell: Any, case: str) -> N
     assert (row["per_commit"] is not None) == (case in ("publish", "publish_batches", "senders"))
 
 
+@pytest.mark.long
 def test_rounds_of_the_benchmark_give_medians_and_the_worst(shell: Any) -> None:
     words = ["--cases", "disk", "--seconds", "50ms", "--rounds", "3", "--json"]
     row = json.loads(shell("bench", *words, PENSTOCK_ENDPOINT="").stdout)
@@ -170,6 +173,7 @@ def test_the_backlog_case_reports_memory_and_restart_time(shell: Any) -> None:
     assert row["consume_ratio"] > 0
 
 
+@pytest.mark.long
 def test_the_latency_case_measures_the_least_possible_time_of_a_message(shell: Any) -> None:
     done = shell("bench", "--cases", "latency", "--seconds", "300ms", "--json", PENSTOCK_ENDPOINT="")
     assert done.returncode == 0, done.stderr

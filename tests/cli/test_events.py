@@ -52,6 +52,7 @@ def test_events_stream_until_they_are_interrupted(shell: Any, queue: str) -> Non
         assert process.wait(20) == 130
 
 
+@pytest.mark.long
 def test_a_stream_of_events_waits_for_a_daemon_that_is_away() -> None:
     words = [sys.executable, "-m", "penstock.cli", "events", "queue.created"]
     ports = ReservedPorts()

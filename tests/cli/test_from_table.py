@@ -80,6 +80,7 @@ def test_a_workbook_keeps_text_and_dates(read):
     assert read(book, name="p.xlsx") == [{"code": "1.10", "day": "2026-03-01", "on": True}]
 
 
+@pytest.mark.slow
 def test_a_workbook_with_doubts_is_refused(read):
     with pytest.raises(InvalidArgument, match="cell B2 has a formula without a result"):
         read(workbook(["a", "b"], [1, "=A2*2"]), name="p.xlsx")

@@ -19,6 +19,7 @@ from penstock.client.types.job_ids import parse_array_id
 pytestmark = pytest.mark.slow  # quick tests cover its modules, too
 
 
+@pytest.mark.long
 def test_a_byte_order_mark_is_no_part_of_a_message_a_job_or_a_row(shell: Any, patient: Any, queue: str) -> None:
     shell.ok("push", queue, "-", stdin="eins\r\nzwei €\r\n".encode("utf-8-sig"))
     shell.ok("push", queue, "-", stdin="drei €\r\n".encode("utf-16"))
@@ -45,6 +46,7 @@ def test_arguments_that_cannot_be_sent_are_named_with_their_line(shell: Any, que
     assert shell.json("queue", "show", queue)[0]["next"] == 0
 
 
+@pytest.mark.long
 def test_a_full_queue_takes_the_first_lines_and_no_later_ones(shell: Any, patient: Any, name: str) -> None:
     shell.ok("queue", "create", name, "--max-messages", "7000")
     lines = [f"{number}\n" for number in range(20_000)]
@@ -56,6 +58,7 @@ def test_a_full_queue_takes_the_first_lines_and_no_later_ones(shell: Any, patien
     assert patient.ok("pull", name, "-n", "0", "--wait", "50ms") == "".join(lines)
 
 
+@pytest.mark.long
 def test_a_repetition_with_the_same_id_adds_the_lines_that_are_missing(shell: Any, patient: Any, name: str) -> None:
     shell.ok("queue", "create", name, "--max-messages", "6001")
     lines = [f"{number}\n" for number in range(12_000)]
@@ -74,6 +77,7 @@ def test_a_repetition_with_the_same_id_adds_the_lines_that_are_missing(shell: An
     assert shell.json("queue", "show", name)[0]["next"] == len(lines)
 
 
+@pytest.mark.long
 def test_an_id_that_was_used_for_something_else_is_refused(shell: Any, queue: str) -> None:
     for words in (["push", queue, "--once", f"{queue}-a"], ["job", "submit", queue, "--once", f"{queue}-b"]):
         shell.ok(*words, "1")
@@ -92,6 +96,7 @@ def test_an_array_that_does_not_fit_names_the_jobs_that_are_in(shell: Any, name:
     assert "continue with number 5001" in full.stderr
 
 
+@pytest.mark.long
 def test_an_array_with_an_id_is_submitted_once(shell: Any, name: str) -> None:
     shell.ok("queue", "create", name, "--max-messages", "7000")
     words = ["job", "submit", name, "--array", "1-12000", "--once", "fits"]
@@ -111,6 +116,7 @@ def test_lines_of_jobs_are_named_when_a_queue_is_full(shell: Any, name: str) -> 
     assert "continue with line 5002" in full.stderr
 
 
+@pytest.mark.long
 def test_rows_with_an_id_are_written_once_to_each_table(shell: Any, name: str) -> None:
     row = '{"key": "a", "value": 1}\n'
     for table in (f"{name}-1", f"{name}-2"):
@@ -164,6 +170,7 @@ def test_what_is_nearly_json_becomes_no_text(shell: Any, name: str) -> None:
     assert json.loads(shell.ok("table", "get", name, "a")) == "{'city': 'Berlin'}"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("levels", "code"), [(900, 0), (5000, 2)])
 def test_values_may_be_deep_and_are_refused_if_nothing_holds_them(
     shell: Any, name: str, levels: int, code: int
@@ -192,6 +199,7 @@ def penstock(command: str, shell: Any, **variables: str) -> subprocess.Completed
     )
 
 
+@pytest.mark.long_except("<&- >&- 2>&-")
 @pytest.mark.parametrize("closed", ["<&-", ">&-", "2>&-", "<&- >&- 2>&-"])
 def test_a_command_may_be_started_with_closed_streams(shell: Any, closed: str) -> None:
     done = penstock(f"$PENSTOCK status {closed}", shell)
@@ -203,6 +211,7 @@ def test_an_error_that_nobody_reads_is_a_closed_pipe(shell: Any) -> None:
     assert (done.stdout, done.stderr) == ("141\n", "")
 
 
+@pytest.mark.long
 def test_json_can_be_read_whatever_the_terminal_expects(shell: Any, name: str) -> None:
     shell.ok("table", "create", name)
     shell.ok("table", "put", name, "price", "5 € é 😀")

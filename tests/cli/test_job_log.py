@@ -47,6 +47,7 @@ def test_show_prints_progress_and_the_end_of_the_log(
     assert "10 earlier lines" in done.stderr
 
 
+@pytest.mark.long
 def test_log_prints_all_or_the_latest_lines(
     shell: Any, patient: Any, client: Client, consumer: Consumer, queue: str
 ) -> None:

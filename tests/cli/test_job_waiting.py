@@ -55,6 +55,7 @@ def test_it_estimates_the_rest_only_from_what_it_has_seen() -> None:
     assert ", about 1.7 min left" in text(waiting, 22.0)[0]
 
 
+@pytest.mark.long
 def test_job_wait_follows_a_job_at_a_terminal_and_leaves_it_in_order(shell: Any, queue: str) -> None:
     with connect(shell.endpoint) as client, client.consumer(queue) as consumer:
         client.submit_many(queue, [{}] * 2)
@@ -81,6 +82,7 @@ def test_job_wait_follows_a_job_at_a_terminal_and_leaves_it_in_order(shell: Any,
 WAITS = ["job submit {} 1 --wait", "job call {} 1", "job drain {}", "job wait {}/0", "job result {}/0 --wait 1m"]
 
 
+@pytest.mark.long_except("job call {} 1")
 @pytest.mark.parametrize("command", [*WAITS, "job log {}/0 --follow", "job run --queue {} --wait -- true"])
 def test_whoever_waits_without_a_pool_is_told_so_once(
     here: Shell, queue: str, monkeypatch: pytest.MonkeyPatch, command: str

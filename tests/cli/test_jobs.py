@@ -46,13 +46,13 @@ def test_submit_and_wait_prints_the_result(shell: Any, worked: str) -> None:
     assert shell.ok("job", "submit", worked, '{"x": 7}', "--wait") == "49\n"
 
 
-@pytest.mark.quick
 def test_a_call_prints_the_result_and_leaves_nothing_behind(shell: Any, worked: str) -> None:
     assert shell.ok("job", "call", worked, '{"x": 7}') == "49\n"
     assert shell.ok("job", "call", worked, '{"x": 2.5}', "--priority", "9", "--json", "--timeout", "30s") == "6.25\n"
     assert shell("job", "result", f"{worked}/0").returncode == 3
 
 
+@pytest.mark.long
 def test_a_call_that_fails_exits_1_with_its_traceback(shell: Any, worked: str) -> None:
     done = shell("job", "call", worked, '{"y": 7}')
     assert (done.returncode, done.stdout) == (1, "")
@@ -62,6 +62,7 @@ def test_a_call_that_fails_exits_1_with_its_traceback(shell: Any, worked: str) -
     assert (error["code"], error["rank"]) == ("JobFailed", 1)
 
 
+@pytest.mark.long
 def test_a_call_without_an_answer_in_time_exits_6_and_cancels_the_job(shell: Any, patient: Any, queue: str) -> None:
     assert patient("job", "call", queue, "1", "--timeout", "300ms").returncode == 6
     assert shell.json("queue", "show", queue)[0]["ready"] == 0
@@ -69,6 +70,7 @@ def test_a_call_without_an_answer_in_time_exits_6_and_cancels_the_job(shell: Any
     assert shell.json("queue", "show", queue)[0]["ready"] == 1
 
 
+@pytest.mark.long
 def test_a_call_that_makes_no_sense_is_refused_before_anything_is_sent(shell: Any, queue: str) -> None:
     for words in (("{",), ("1", "--tasks", "no_such_module")):
         assert shell("job", "call", queue, *words).returncode in (2, 3), words
@@ -77,6 +79,7 @@ def test_a_call_that_makes_no_sense_is_refused_before_anything_is_sent(shell: An
     assert shell.json("queue", "show", queue)[0]["next"] == 0
 
 
+@pytest.mark.long
 def test_draining_waits_and_prints_every_result_and_exits_1_if_one_failed(shell: Any, worked: str) -> None:
     shell.ok("job", "submit", worked, "-", stdin='{"x": 1}\n{"x": 2}\n')
     assert shell.ok("job", "drain", worked, "--timeout", "30s") == "1\n4\n"
@@ -92,6 +95,7 @@ def test_draining_waits_and_prints_every_result_and_exits_1_if_one_failed(shell:
     assert "KeyError: no x" in bad["error"]
 
 
+@pytest.mark.long
 def test_draining_exits_6_without_consumers_and_3_without_the_queue(shell: Any, patient: Any, queue: str) -> None:
     assert shell.ok("job", "drain", queue) == ""
     shell.ok("job", "submit", queue, "1")
@@ -106,6 +110,7 @@ def test_results_of_many_come_in_the_order_of_submission(shell: Any, worked: str
     assert [row["id"] for row in rows] == [f"{worked}/{number}" for number in range(50)]
 
 
+@pytest.mark.long
 def test_a_failed_job_exits_1_with_its_traceback(shell: Any, worked: str) -> None:
     assert shell("job", "submit", worked, '{"y": 7}', "--wait").returncode == 1
     done = shell("job", "result", f"{worked}/0")
@@ -118,6 +123,7 @@ def test_a_failed_job_exits_1_with_its_traceback(shell: Any, worked: str) -> Non
     assert (row["id"], row["status"], row["reason"]) == (f"{worked}/0", "dead", "no x")
 
 
+@pytest.mark.long
 def test_a_job_shows_the_trace_of_its_submitter(shell: Any, queue: str) -> None:
     trace = "0af7651916cd43dd8448eb211c80319c"
     shell.ok("push", queue, "x", "--header", f"traceparent=00-{trace}-b7ad6b7169203331-01")
@@ -125,6 +131,7 @@ def test_a_job_shows_the_trace_of_its_submitter(shell: Any, queue: str) -> None:
     assert shell.json("job", "show", f"{queue}/0")[0]["trace_id"] == trace
 
 
+@pytest.mark.long
 def test_wait_prints_the_status_of_each_job_and_exits_1_if_one_failed(shell: Any, worked: str) -> None:
     ids = shell.ok("job", "submit", worked, "-", stdin='{"x": 1}\n{"y": 1}\n').split()
     assert ids == [f"{worked}/0", f"{worked}/1"]
@@ -134,6 +141,7 @@ def test_wait_prints_the_status_of_each_job_and_exits_1_if_one_failed(shell: Any
     assert shell("job", "wait", ids[0]).returncode == 0
 
 
+@pytest.mark.long
 def test_a_job_without_consumers_is_queued_and_waiting_for_it_exits_6(shell: Any, patient: Any, queue: str) -> None:
     assert shell.json("job", "submit", queue, '{"x": 1}') == [{"id": f"{queue}/0"}]
     assert shell.json("job", "show", f"{queue}/0")[0]["status"] == "queued"
@@ -155,6 +163,7 @@ def test_whoever_stops_waiting_learns_which_jobs_go_on(patient: Any, queue: str)
     assert f"no pool runs jobs of {queue}: start one" in hint
 
 
+@pytest.mark.long_except("KeyboardInterrupt")
 @pytest.mark.parametrize("end", [KeyboardInterrupt, SystemExit])
 def test_an_interrupted_wait_names_the_jobs(
     shell: Any, queue: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], end: type
@@ -168,6 +177,7 @@ def test_an_interrupted_wait_names_the_jobs(
     assert capsys.readouterr().err == f"{queue}/0-1 go on: `penstock job wait {queue}/0-1`\n"
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_list_is_filtered_by_status(shell: Any, queue: str) -> None:
     shell.ok("job", "submit", queue, "-", stdin='{"x": 1}\n{"x": 2}\n{"x": 3}\n')
@@ -182,12 +192,14 @@ def test_list_is_filtered_by_status(shell: Any, queue: str) -> None:
     assert shell.json("job", "show", f"{queue}/1")[0]["status"] == "cancelled"
 
 
+@pytest.mark.long
 def test_a_cancelled_job_cannot_be_cancelled_again(shell: Any, queue: str) -> None:
     shell.ok("job", "submit", queue, "1")
     shell.ok("job", "cancel", f"{queue}/0")
     assert shell("job", "cancel", f"{queue}/0").returncode == 2
 
 
+@pytest.mark.long
 def test_a_dead_job_is_retried_as_a_new_one(shell: Any, worked: str) -> None:
     shell("job", "submit", worked, '{"y": 7}', "--wait")
     assert shell.json("job", "retry", f"{worked}/0") == [{"id": f"{worked}/0", "retried_as": f"{worked}/1"}]
@@ -205,6 +217,7 @@ def test_a_dead_job_is_retried_as_a_new_one(shell: Any, worked: str) -> None:
     assert ("retried_as" in table.stdout, f"{worked}/1" in table.stdout, "--latest" in table.stderr) == (True,) * 3
 
 
+@pytest.mark.long
 def test_a_table_is_not_replaced_by_one_of_jobs_that_have_expired(shell: Any, worked: str, tmp_path: Path) -> None:
     shell("job", "submit", worked, '{"y": 7}', "--wait")
     save = ("job", "result", f"{worked}/0", "--csv", str(tmp_path / "table.csv"))
@@ -214,6 +227,7 @@ def test_a_table_is_not_replaced_by_one_of_jobs_that_have_expired(shell: Any, wo
     assert (shell(*save).returncode, (tmp_path / "table.csv").read_text()) == (3, before)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("jobs", "retries"), [("0", ["3", "4"]), ("0-2", ["3-4", "5-6"])])
 def test_the_same_command_retries_what_died_again(shell: Any, worked: str, jobs: str, retries: list[str]) -> None:
     shell("job", "submit", worked, "-", "--wait", stdin='{"y": 1}\n{"x": 1}\n{"y": 2}\n')
@@ -231,11 +245,13 @@ def test_a_range_without_dead_jobs_says_that_nothing_was_retried(shell: Any, que
     assert "none of these jobs is dead" in done.stderr
 
 
+@pytest.mark.long_except("show")
 @pytest.mark.parametrize("verb", ["show", "wait", "result", "cancel", "retry", "explain", "log"])
 def test_a_job_that_never_was_is_3(shell: Any, queue: str, verb: str) -> None:
     assert shell("job", verb, f"{queue}/77").returncode == 3
 
 
+@pytest.mark.long_except("show")
 @pytest.mark.parametrize("verb", ["show", "wait", "result", "cancel", "retry"])
 def test_an_array_of_which_jobs_never_were_is_3(shell: Any, queue: str, verb: str) -> None:
     shell.ok("job", "submit", queue, "--array", "1-2")
@@ -244,6 +260,7 @@ def test_an_array_of_which_jobs_never_were_is_3(shell: Any, queue: str, verb: st
     assert shell.json("job", "show", f"{queue}/0-1")[0]["statuses"] == {"queued": 2}
 
 
+@pytest.mark.long_except("show")
 @pytest.mark.parametrize("verb", ["show", "wait", "result", "cancel", "retry"])
 def test_an_id_that_is_none_is_usage(shell: Any, verb: str) -> None:
     assert shell("job", verb, "seventyseven").returncode == 2
@@ -254,6 +271,7 @@ def test_the_series_of_forecasts_matter_to_no_other_queue(shell: Any, queue: str
     assert (done.returncode, done.stdout) == (0, f"{queue}/0\n"), done.stderr
 
 
+@pytest.mark.long
 def test_arguments_of_the_forecast_are_checked_before_anything_is_sent(shell: Any) -> None:
     shell("queue", "create", "forecast")
     for arguments in ('{"assets": []}', '{"assets": [0], "window": 1}', '{"assests": [0]}', '{"assets": [100000]}'):
@@ -271,6 +289,7 @@ def test_a_tasks_module_without_a_task_for_the_queue_is_refused(shell: Any, queu
     assert queue in done.stderr
 
 
+@pytest.mark.long
 def test_the_list_of_jobs_has_the_errors_of_dead_ones(shell: Any, worked: str) -> None:
     shell.ok("job", "submit", worked, "-", stdin='{"y": 7}\n{"x": 2}\n')
     shell("job", "wait", f"{worked}/0-1", "--timeout", "30s")
@@ -279,6 +298,7 @@ def test_the_list_of_jobs_has_the_errors_of_dead_ones(shell: Any, worked: str) -
     assert shell.json("job", "list", worked, "--text", "no X", "--local")[0]["reason"] == "KeyError: no x"
 
 
+@pytest.mark.long
 def test_a_task_may_be_named_where_its_module_is_not_at_hand(shell: Any, patient: Any, queue: str) -> None:
     shell.ok("job", "submit", queue, '{"x": 1}', "--task", "square")
     patient("job", "call", queue, '{"x": 1}', "--task", "square", "--timeout", "1s", "--keep")
@@ -294,6 +314,7 @@ def test_a_task_that_its_module_does_not_have_is_refused_with_those_it_has(shell
     assert "the queue forecast has the tasks backtest, forecast" in done.stderr
 
 
+@pytest.mark.long
 def test_each_job_of_an_array_waits_for_its_own(shell: Any, queue: str) -> None:
     shell.ok("job", "submit", queue, "--array", "0-2", "{}")
     assert shell("job", "submit", queue, "--array", "0-2", "{}", "--after-each", f"{queue}/0-1").returncode == 2
@@ -301,6 +322,7 @@ def test_each_job_of_an_array_waits_for_its_own(shell: Any, queue: str) -> None:
     assert [shell.json("job", "show", f"{queue}/{n}")[0]["parents"] for n in (3, 5)] == [[f"{queue}/0"], [f"{queue}/2"]]
 
 
+@pytest.mark.long
 def test_a_slip_in_the_number_of_an_array_is_refused_at_once(shell: Any, queue: str) -> None:
     shell.ok("job", "submit", queue, "--array", "1-20")
     slip = f"{queue}/0-99999999999999"
@@ -312,6 +334,7 @@ def test_a_slip_in_the_number_of_an_array_is_refused_at_once(shell: Any, queue: 
     assert shell("job", "show", f"{queue}/0-9999999999999999999").returncode == 2
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_job_is_shown_with_its_history(shell: Any, worked: str) -> None:
     shell("job", "submit", worked, '{"y": 7}', "--wait")
@@ -328,11 +351,13 @@ def test_a_job_is_shown_with_its_history(shell: Any, worked: str) -> None:
     assert row["history"][-1]["what"] in ("dead", "rejected")
 
 
+@pytest.mark.long
 def test_a_job_has_headers_as_a_message_does(shell: Any, queue: str) -> None:
     id = shell.ok("job", "submit", queue, "1", "--header", "from=ana", "--header", "a=1=2").strip()
     assert shell.json("job", "show", id)[0]["headers"] == {"from": "ana", "a": "1=2"}
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_job_that_does_not_run_is_explained(shell: Any, queue: str) -> None:
     shell.ok("job", "submit", queue, "1")
@@ -342,6 +367,7 @@ def test_a_job_that_does_not_run_is_explained(shell: Any, queue: str) -> None:
     assert shell.ok("job", "explain", queue).startswith("paused\t"), "of a queue, its oldest job that waits"
 
 
+@pytest.mark.long
 def test_a_job_that_cannot_be_cancelled_or_retried_holds_up_no_others(shell: Any, worked: str) -> None:
     name = f"{worked}-waits"
     shell.ok("queue", "create", name)
@@ -355,6 +381,7 @@ def test_a_job_that_cannot_be_cancelled_or_retried_holds_up_no_others(shell: Any
     assert (done.returncode, done.stdout) == (3, f"{worked}/0\t{worked}/3\n{worked}/2\t{worked}/4\n")
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_several_jobs_are_cancelled_by_one_id(shell: Any, queue: str) -> None:
     shell.ok("job", "submit", queue, "{}", "--array", "1-5")
@@ -362,6 +389,7 @@ def test_several_jobs_are_cancelled_by_one_id(shell: Any, queue: str) -> None:
     assert shell.json("job", "show", f"{queue}/0-4")[0]["statuses"] == {"queued": 2, "cancelled": 3}
 
 
+@pytest.mark.long
 def test_peek_and_pull_print_the_reason_of_a_dead_letter(shell: Any, worked: str) -> None:
     shell("job", "submit", worked, '{"y": "\u00e4"}', "--wait")
     dead = f"{worked}.dead"
@@ -372,12 +400,14 @@ def test_peek_and_pull_print_the_reason_of_a_dead_letter(shell: Any, worked: str
     assert re.fullmatch(r"0\t-\t\(\d+ bytes\)\n", shell.ok("queue", "peek", dead))
 
 
+@pytest.mark.long
 def test_all_dead_jobs_of_a_queue_are_retried(shell: Any, worked: str) -> None:
     shell("job", "submit", worked, "-", "--wait", stdin='{"y": 1}\n{"x": 1}\n{"y": 2}\n')
     (row,) = shell.json("job", "retry", worked, "--all")
     assert row == {"queue": worked, "retried": 2, "retried_as": f"{worked}/3-4"}
 
 
+@pytest.mark.long
 def test_jobs_that_a_search_finds_are_cancelled_retried_and_forgotten(shell: Any, queue: str) -> None:
     for place in ("harbour", "sea"):
         shell.ok(
@@ -413,6 +443,7 @@ def test_a_fresh_retry_is_another_job_for_its_task(shell: Any, queue: str) -> No
         assert "penstock-first-job" not in headers_of_retry("--fresh")
 
 
+@pytest.mark.long
 def test_what_waits_is_moved_to_another_queue(shell: Any, queue: str, name: str) -> None:
     shell.ok("queue", "create", f"{name}.b")
     shell.ok("push", queue, "-", stdin="a\nb\nc\n")

@@ -42,6 +42,7 @@ WAYS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", WAYS)
 def test_every_way_of_submitting_survives_a_failover(way):
     with Broker(nodes=3) as broker, broker.connect() as client:
@@ -84,6 +85,7 @@ def test_the_map_of_an_executor_is_an_array_and_single_calls_are_not():
             executor.cancel_all()
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_commands_and_readers_tell_the_user(shell, name, caplog):
     shell.ok("queue", "create", name, "--result-ttl", "2h")

@@ -58,6 +58,7 @@ def job_run(place, how):
     return f"{shlex.join(PENSTOCK)} job run --queue {place.queue} {how}"
 
 
+@pytest.mark.long_except("--wait-line1")
 @pytest.mark.skipif(shutil.which("parallel") is None, reason="GNU parallel is not installed")
 @pytest.mark.parametrize(
     ("how", "line"), [*(("--wait", it) for it in LINES), *(("--local", it) for it in [*ONLY_LOCAL, *LINES[-7::3]])]
@@ -68,6 +69,7 @@ def test_a_command_line_prints_what_gnu_parallel_prints(files, how, line):
     assert (code, stdout, stderr) == shell(files, f"parallel --will-cite -k -q {line}")
 
 
+@pytest.mark.long
 def test_a_failed_command_keeps_its_output_and_others_keep_it_only_on_request(files):
     for name in "long", "random", "latin":
         assert shell(files, f"{job_run(files, '--wait')} sh -c 'cat {name}; exit 3'") == (3, FILES[name], b"")
@@ -79,6 +81,7 @@ def test_a_failed_command_keeps_its_output_and_others_keep_it_only_on_request(fi
         assert "bytes left out" in files.client.job(id).result()["stdout"]
 
 
+@pytest.mark.long
 def test_output_that_cannot_be_stored_is_reported_and_the_command_runs_once(tmp_path):
     with PrivateDaemon(settings='[storage]\nmax_value = "2MiB"\n') as daemon:
         place = Desk(tmp_path, daemon)
@@ -92,6 +95,7 @@ def test_output_that_cannot_be_stored_is_reported_and_the_command_runs_once(tmp_
             place.close()
 
 
+@pytest.mark.long
 def test_a_long_output_needs_little_memory(desk):
     line = f"{job_run(desk, '--local -j 1')} head -c 300000000 /dev/zero | wc -c"
     desk.write("peak.py", f"import resource, subprocess\nsubprocess.run({line!r}, shell=True)\n"
@@ -111,6 +115,7 @@ def test_a_forgotten_list_gets_a_warning(files):
     assert b"warning" not in shell(files, f"ls | {job_run(files, '--dry-run')} grep 'a{{1}}' a.txt")[2]
 
 
+@pytest.mark.long_except("--wait")
 @pytest.mark.parametrize("how", ["--wait", "--local -j 1"])
 def test_an_array_stops_after_its_limit_of_dead_jobs(files, how):
     line = "--max-dead 2 --array 1-40 sh -c 'test $PENSTOCK_JOB_INDEX -le 2 && exit 4; exec sleep 600'"
@@ -139,6 +144,7 @@ def test_a_process_substitution_finishes_and_a_killed_background_process_is_repo
     assert b"background processes were killed" in shell(files, f"{run} sh -c 'sleep 600 &'")[2]
 
 
+@pytest.mark.long_except("--array=1-2-echo {#}-{index}")
 @pytest.mark.parametrize(
     ("option", "words", "warning"),
     [

@@ -73,6 +73,7 @@ def test_nothing_can_be_changed_and_nothing_happens_by_itself(copy: Shown, backu
     assert hashlib.sha256((backup / "data.mdb").read_bytes()).digest() == before
 
 
+@pytest.mark.long
 def test_a_command_sees_the_backup_and_its_exit_code_counts(backup: Path) -> None:
     elsewhere = Shell("tcp://127.0.0.1:1")
     rows = elsewhere("look", str(backup), "--", "--json", "job", "list", "sums")

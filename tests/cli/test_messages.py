@@ -18,6 +18,7 @@ from penstock.cli.local.private_daemon import PrivateDaemon
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.long
 def test_what_is_pushed_is_pulled(shell: Any, queue: str) -> None:
     assert shell.json("push", queue, "hello", "--header", "a=1=2", "--key", "k") == [
         {"name": queue, "pushed": 1, "last": 0}
@@ -79,6 +80,7 @@ def test_pulling_from_nowhere_is_3(shell: Any) -> None:
     assert shell("pull", "nowhere").returncode == 3
 
 
+@pytest.mark.long
 def test_a_reader_that_leaves_ends_the_pull_quietly(shell: Any, queue: str) -> None:
     shell.ok("push", queue, "-", stdin="".join(f"{'x' * 100} {number}\n" for number in range(20_000)))
     command = f"{sys.executable} -m penstock.cli pull {queue} -n 0 --wait 30s | head -n 1"
@@ -92,6 +94,7 @@ def test_a_reader_that_leaves_ends_the_pull_quietly(shell: Any, queue: str) -> N
     assert shell.json("queue", "show", queue)[0]["done"] == 0
 
 
+@pytest.mark.long
 def test_an_interrupted_pull_exits_130_and_gives_back_what_it_held(shell: Any, queue: str) -> None:
     shell.ok("push", queue, "x")
     process = subprocess.Popen(
@@ -108,6 +111,7 @@ def test_an_interrupted_pull_exits_130_and_gives_back_what_it_held(shell: Any, q
     assert shell.json("queue", "show", queue)[0]["ready"] == 1
 
 
+@pytest.mark.long
 def test_a_pull_whose_daemon_dies_does_not_say_that_no_message_came() -> None:
     with PrivateDaemon() as daemon:
         words = ["pull", "q", "--wait", "3s", "--timeout", "5s", "--endpoint", daemon.endpoint]
@@ -121,6 +125,7 @@ def test_a_pull_whose_daemon_dies_does_not_say_that_no_message_came() -> None:
     assert b"no broker answers" in err
 
 
+@pytest.mark.long
 def test_a_command_whose_output_pipe_is_closed_exits_141(shell: Any, queue: str) -> None:
     shell.ok("push", queue, "-", stdin="line\n" * 20_000)
     words = [sys.executable, "-m", "penstock.cli", "pull", queue, "-n", "0", "--endpoint", shell.endpoint]

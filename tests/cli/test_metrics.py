@@ -180,6 +180,7 @@ def health(url: str, path: str) -> tuple[int, list[str]]:
         return answer.status, json.load(answer)["problems"]
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_each_scrape_reads_new_metrics_and_reports_whether_the_daemon_is_up(tmp_path: Path) -> None:
     with PrivateDaemon(listen=f"ipc://{tmp_path}/socket") as daemon:

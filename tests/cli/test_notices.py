@@ -117,6 +117,7 @@ def watch(client: penstock.Client) -> None:
     client._run(ask("job_notify", queue="study", jobs=[(0, 3)], to="me"))
 
 
+@pytest.mark.slow
 def test_a_study_is_reported_at_its_first_death_when_it_stalls_and_at_its_end(client: Any, server: Any) -> None:
     watch(client)
     watch(client)
@@ -242,6 +243,7 @@ def test_a_destination_that_hangs_leaves_time_for_the_others(client: Any, monkey
     assert (failing(client, monkeypatch)["a"], "secret output" in caplog.text) == ("no answer", True)
 
 
+@pytest.mark.slow
 def test_a_primary_without_the_destination_says_so(client: Any, monkeypatch: Any, capfd: Any) -> None:
     store(client, "first")
     here = Here(client._connection._endpoints[0], monkeypatch, capfd)

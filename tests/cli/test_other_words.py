@@ -194,6 +194,7 @@ def test_the_version_has_the_usual_options(word: str, capfd: pytest.CaptureFixtu
     assert VERSION in capfd.readouterr().out
 
 
+@pytest.mark.long_except("'{q}/1'")
 @pytest.mark.slow
 @pytest.mark.parametrize("words", ["{q}/1,", "'{q}/1'", '"{q}/1",', "{q} 1", "--queue {q} 1", "{q} --id 1", "({q}/1)."])
 def test_an_id_is_read_as_it_was_copied(shell: Any, queue: str, words: str) -> None:

@@ -13,6 +13,7 @@ def error_of(done: Any) -> Any:
     return json.loads(done.stderr.splitlines()[-1])["error"]
 
 
+@pytest.mark.long
 def test_status_describes_the_daemon(shell: Any) -> None:
     (status,) = shell.json("status")
     assert status["role"] == "primary"
@@ -23,6 +24,7 @@ def test_status_describes_the_daemon(shell: Any) -> None:
     assert plain["storage.full"] == "no"
 
 
+@pytest.mark.long
 def test_a_queue_is_created_shown_listed_and_deleted(shell: Any, name: str) -> None:
     (made,) = shell.json("queue", "create", name, "--max-messages", "5", "--max-bytes", "1MiB", "--retry-delay", "2s")
     assert (made["name"], made["kind"]) == (name, "queue")
@@ -38,6 +40,7 @@ def test_a_queue_is_created_shown_listed_and_deleted(shell: Any, name: str) -> N
     assert shell("queue", "show", name).returncode == 3
 
 
+@pytest.mark.long
 def test_a_queue_shows_how_long_its_jobs_waited_and_ran(shell: Any, queue: str) -> None:
     shell.ok("push", queue, "x")
     shell.ok("pull", queue, "--ack")
@@ -48,12 +51,14 @@ def test_a_queue_shows_how_long_its_jobs_waited_and_ran(shell: Any, queue: str) 
     assert text["outcomes.done"] == "1"
 
 
+@pytest.mark.long
 def test_creating_what_exists_is_refused_with_7(shell: Any, queue: str) -> None:
     done = shell("queue", "create", queue, "--json")
     assert done.returncode == 7
     assert error_of(done)["code"] == "AlreadyExists"
 
 
+@pytest.mark.long_except("show")
 @pytest.mark.parametrize("verb", ["show", "pause", "resume", "peek"])
 def test_a_queue_that_is_not_there_is_3(shell: Any, verb: str) -> None:
     done = shell("queue", verb, "nowhere", "--json")
@@ -68,6 +73,7 @@ def test_a_name_that_is_none_is_usage(shell: Any) -> None:
     assert done.stderr.startswith("error: ")
 
 
+@pytest.mark.long_except("delete")
 @pytest.mark.parametrize("verb", ["delete", "purge"])
 def test_destructive_commands_refuse_without_a_confirmation(shell: Any, queue: str, verb: str) -> None:
     shell.ok("push", queue, "precious")
@@ -83,6 +89,7 @@ def test_purge_prints_the_number_of_deleted_messages(shell: Any, queue: str) -> 
     assert shell.json("queue", "show", queue)[0]["ready"] == 0
 
 
+@pytest.mark.long
 def test_a_paused_queue_gives_nothing_until_it_is_resumed(shell: Any, queue: str) -> None:
     shell.ok("push", queue, "x")
     assert shell.json("queue", "pause", queue)[0]["paused"] is True
@@ -91,6 +98,7 @@ def test_a_paused_queue_gives_nothing_until_it_is_resumed(shell: Any, queue: str
     assert shell.ok("pull", queue) == "x\n"
 
 
+@pytest.mark.long
 def test_configure_changes_what_is_given_and_keeps_the_rest(shell: Any, queue: str) -> None:
     shell.ok("queue", "configure", queue, "--max-messages", "1", "--max-failures", "none")
     (info,) = shell.json("queue", "configure", queue, "--retry-delay", "1s")
@@ -109,6 +117,7 @@ def test_peek_looks_without_taking(shell: Any, queue: str) -> None:
     assert shell.json("queue", "show", queue)[0]["ready"] == 3
 
 
+@pytest.mark.long
 def test_every_group_of_a_topic_sees_every_message(shell: Any, name: str) -> None:
     (made,) = shell.json("topic", "create", name, "--retention", "7d")
     assert made["kind"] == "topic"

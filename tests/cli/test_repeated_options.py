@@ -27,6 +27,7 @@ def commands(group):
         yield from commands(command) if isinstance(command, click.Group) else [command]
 
 
+@pytest.mark.slow
 def test_every_option_keeps_all_values_or_warns_or_is_a_setting():
     silent = set()
     for command in commands(cli):
@@ -47,6 +48,7 @@ def test_every_option_keeps_all_values_or_warns_or_is_a_setting():
     assert silent == {*SETTINGS.split()}
 
 
+@pytest.mark.slow
 def test_the_last_value_still_wins_and_only_an_input_is_warned_about(here, name, tmp_path):
     here.ok("queue", "create", name)
     for each in "ab":
@@ -71,6 +73,7 @@ def test_a_second_queue_does_not_become_the_message(here, name):
     assert "takes one value" in done.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_file", [False, True])
 def test_an_allocator_passes_all_modules_to_its_pools(here, name, tmp_path, is_file):
     (tmp_path / "a.toml").write_text('tasks = ["mail", "images"]')

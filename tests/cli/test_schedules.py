@@ -10,6 +10,7 @@ from penstock.testing import Broker
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.long
 def test_a_schedule_makes_a_job_that_is_taken_and_done(broker: Broker, timed: Any) -> None:
     shell, queue = timed, "q"
     (made,) = shell.json("schedule", "add", "tick", "hello", "--queue", queue, "--every", "1d")
@@ -30,6 +31,7 @@ def test_a_schedule_makes_a_job_that_is_taken_and_done(broker: Broker, timed: An
     assert shell("schedule", "show", "tick").returncode == 3
 
 
+@pytest.mark.long
 def test_the_next_times_of_a_cron_line_are_shown(shell: Any, queue: str) -> None:
     words = ["--cron", "0 12 * * MON", "--tz", "Asia/Tokyo", "--args", '{"assets": [1]}', "--missed", "skip"]
     words += ["--priority", "3", "--ttl", "1d"]

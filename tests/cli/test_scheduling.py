@@ -50,6 +50,7 @@ def error_of(done: Any) -> Any:
     return json.loads(done.stderr.splitlines()[-1])["error"]
 
 
+@pytest.mark.long
 def test_what_is_pushed_with_a_priority_comes_first(shell: Any, queue: str) -> None:
     shell.ok("push", queue, "-", stdin="a\nb\n")
     shell.ok("push", queue, "urgent", "--priority", "9", "--header", "k=v", "--key", "x")
@@ -74,6 +75,7 @@ def test_an_id_that_is_taken_is_refused_with_7(shell: Any, queue: str) -> None:
     assert shell.ok("job", "submit", queue, "1", "--id", "nightly", "--if-exists", "return") == f"{queue}/0\n"
 
 
+@pytest.mark.long
 def test_an_array_has_one_id_and_each_job_its_number(shell: Any, worked: str) -> None:
     id = shell.ok("job", "submit", worked, "--array", "1-50").strip()
     assert id == f"{worked}/0-49"
@@ -89,6 +91,7 @@ def test_the_number_stands_where_the_arguments_say(shell: Any, worked: str) -> N
     assert results == "30\n50\n"
 
 
+@pytest.mark.long
 def test_an_array_with_a_failed_job_exits_1_and_counts_the_failures(shell: Any, worked: str) -> None:
     shell.ok("job", "submit", worked, "-", stdin='{"index": 1}\n{"fail": 1}\n{"index": 2}\n')
     done = shell("job", "wait", f"{worked}/0-2", "--json", "--timeout", "30s")
@@ -108,6 +111,7 @@ def test_an_array_that_does_not_end_in_time_is_6(shell: Any, patient: Any, queue
     assert patient("job", "wait", id, "--timeout", "300ms").returncode == 6
 
 
+@pytest.mark.long
 def test_a_job_runs_after_its_parents(broker: Broker, timed: Any) -> None:
     with working(timed.endpoint, "q"):
         first = timed.ok("job", "submit", "q", "--array", "1-3", "--delay", "1h").strip()
@@ -118,6 +122,7 @@ def test_a_job_runs_after_its_parents(broker: Broker, timed: Any) -> None:
         assert timed("job", "wait", first, "--timeout", "30s").returncode == 0
 
 
+@pytest.mark.long
 def test_a_job_whose_parent_fails_is_cancelled_unless_it_is_released(broker: Broker, timed: Any) -> None:
     with working(timed.endpoint, "q"):
         parent = timed.ok("job", "submit", "q", '{"fail": 1}', "--delay", "1h").strip()
@@ -133,6 +138,7 @@ def test_a_job_has_limits_of_its_own(shell: Any, worked: str) -> None:
     assert shell.ok("job", "submit", worked, '{"index": 2}', *options, "--priority", "3", "--wait") == "20\n"
 
 
+@pytest.mark.long
 def test_jobs_say_what_they_need_and_the_demand_shows_it(shell: Any, queue: str) -> None:
     needs = ["--ranks", "2", "--cores", "8", "--gpus", "1", "--memory", "4GiB", "--time-limit", "50m"]
     id = shell.ok("job", "submit", queue, "{}", "--array", "1-3", "--task", "sim", *needs).strip()
@@ -147,6 +153,7 @@ def test_jobs_say_what_they_need_and_the_demand_shows_it(shell: Any, queue: str)
     assert (refused.returncode, '"much"' in refused.stderr.replace("'", '"')) == (2, True)
 
 
+@pytest.mark.long
 def test_a_queue_has_all_its_options(shell: Any, name: str) -> None:
     shell.ok("queue", "create", f"{name}.results")
     words = [

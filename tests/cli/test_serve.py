@@ -99,6 +99,7 @@ def serve(start: Start, data: Path, *words: str) -> tuple[Running, str]:
     return run, wait_endpoint(data / "endpoint", run.process, run.log)
 
 
+@pytest.mark.long_except("15")
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_a_signal_ends_the_daemon_cleanly(start: Start, tmp_path: Path, number: int) -> None:
     run, endpoint = serve(start, tmp_path / "data")
@@ -134,6 +135,7 @@ def test_the_agent_of_allocators_may_start_before_its_daemon(start: Start, tmp_p
     ports.close()
 
 
+@pytest.mark.long
 def test_a_data_folder_that_cannot_be_written_to_is_named(start: Start, tmp_path: Path) -> None:
     data = tmp_path / "data"
     Store(data, 1 << 24).close()
@@ -144,6 +146,7 @@ def test_a_data_folder_that_cannot_be_written_to_is_named(start: Start, tmp_path
     assert "Traceback" not in run.output()
 
 
+@pytest.mark.long
 def test_a_second_daemon_on_the_same_data_is_refused(start: Start, tmp_path: Path) -> None:
     serve(start, tmp_path / "data")
     second = start("serve", "--data", str(tmp_path / "data"), "--listen", "tcp://127.0.0.1:*")
@@ -169,7 +172,7 @@ def test_an_ipc_endpoint_in_a_missing_folder_is_reported(start: Start, tmp_path:
     assert "another broker" not in run.output()
 
 
-@pytest.mark.long_except("half")
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("harm", "said"),
     [
@@ -196,6 +199,7 @@ def test_a_data_folder_that_lost_its_data_is_refused(
     assert "penstock cluster add" in again.output() or "join again" in again.output()
 
 
+@pytest.mark.long
 def test_a_daemon_whose_folder_is_moved_away_stops_and_another_one_may_use_its_place(
     start: Start, tmp_path: Path
 ) -> None:
@@ -207,6 +211,7 @@ def test_a_daemon_whose_folder_is_moved_away_stops_and_another_one_may_use_its_p
     Store(tmp_path / "moved", 1 << 24).close()
 
 
+@pytest.mark.long
 def test_what_is_acknowledged_is_there_after_kill_and_restart(tmp_path: Path) -> None:
     with PrivateDaemon(folder=tmp_path) as daemon:
         with penstock.connect(daemon.endpoint) as client, client.producer(client.create_queue("q").name) as producer:
@@ -231,6 +236,7 @@ def test_a_configuration_is_read_again_at_sighup(start: Start, tmp_path: Path) -
         assert client.status()["role"] == "primary"
 
 
+@pytest.mark.long
 def test_a_private_daemon_does_not_outlive_its_parent(start: Start, tmp_path: Path) -> None:
     script = (
         "import time\nfrom pathlib import Path\nfrom penstock.cli.local.private_daemon import PrivateDaemon\n"
@@ -261,7 +267,7 @@ def hangup() -> Iterator[None]:
     signal.signal(signal.SIGHUP, former)
 
 
-@pytest.mark.long_except("9")
+@pytest.mark.long
 @pytest.mark.usefixtures("hangup")
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP, signal.SIGKILL])
 def test_up_runs_jobs_and_leaves_no_process_however_it_ends(start: Start, tmp_path: Path, number: int) -> None:
@@ -293,6 +299,7 @@ def test_up_works_on_the_queue_of_its_tasks(monkeypatch: pytest.MonkeyPatch, tmp
     assert (done.exception, [[*tasks_by_queue(*p.tasks, p.queue)] for p in started]) == (None, [["study"]])
 
 
+@pytest.mark.long
 def test_serve_restarts_a_pool_that_dies_and_ends_with_its_daemon(start: Start, tmp_path: Path) -> None:
     config = tmp_path / "daemon.toml"
     config.write_text('[compute]\nranks = 1\nmemory = "1GiB"\ngpus = 0\ntasks = ["penstock.compute.forecast"]\n')
@@ -316,6 +323,7 @@ def test_serve_restarts_a_pool_that_dies_and_ends_with_its_daemon(start: Start, 
     wait_until(lambda: all(gone(pid) for pid in family), "nothing is left")
 
 
+@pytest.mark.long
 def test_serve_starts_a_pool_for_the_functions_that_its_configuration_allows(start: Start, tmp_path: Path) -> None:
     config = tmp_path / "daemon.toml"
     config.write_text('[compute]\nranks = 1\nallow = ["statistics"]\n')

@@ -40,6 +40,7 @@ def client(broker: Broker) -> penstock.Client:
     return client
 
 
+@pytest.mark.slow
 def test_each_way_to_submit_takes_a_tenant(broker: Broker, client: penstock.Client) -> None:
     client.submit("fair", 1, tenant=0)
     client.submit_many("fair", [1, 2], tenant=UUID(int=1))
@@ -96,6 +97,7 @@ def test_an_older_broker_is_named_as_the_cause(client: penstock.Client, monkeypa
         client.configure("fair", fair_by="tenant")
 
 
+@pytest.mark.slow
 def test_queue_show_and_top_list_tenants_with_escaped_names(
     broker: Broker, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:

@@ -266,6 +266,7 @@ def test_ctrl_z_gives_the_terminal_back_until_fg(shell: Any) -> None:
         assert window.modes == window.modes_before
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_top_goes_on_when_the_daemon_is_away() -> None:
     with PrivateDaemon() as daemon:

@@ -24,6 +24,7 @@ def topic(shell: Any, name: str) -> str:
     return name
 
 
+@pytest.mark.long
 def test_topic_show_prints_its_retention_and_the_lag_of_its_groups(shell: Any, name: str) -> None:
     words = ("--retention", "7d", "--retention-bytes", "1GiB", "--retention-messages", "1000")
     (made,) = shell.json("topic", "create", name, *words)
@@ -51,6 +52,7 @@ def test_queues_and_topics_show_the_options_that_they_have(shell: Any, topic: st
     assert {"max_messages", "overflow", "rate", "max_leased", "unique_ms", "result_ttl_ms"} <= of_queue - both
 
 
+@pytest.mark.long
 def test_a_group_is_created_shown_moved_and_deleted(shell: Any, patient: Any, topic: str) -> None:
     (made,) = shell.json("group", "create", topic, "g", "--start", "offset", "--at", "1")
     assert (made["floor"], made["lag"]) == (1, 2)
@@ -72,6 +74,7 @@ def test_the_oldest_messages_of_a_topic_are_trimmed(shell: Any, topic: str) -> N
     assert "add --yes" in shell("topic", "trim", topic, "--before", "3").stderr
 
 
+@pytest.mark.long
 def test_a_group_gets_its_dead_letters_again(shell: Any, topic: str) -> None:
     for group in ("g", "h"):
         shell.ok("group", "create", topic, group)
@@ -87,6 +90,7 @@ def test_a_group_gets_its_dead_letters_again(shell: Any, topic: str) -> None:
     assert "retry a group" in done.stderr
 
 
+@pytest.mark.long_except("words0---at")
 @pytest.mark.parametrize(
     ("words", "named"),
     [
@@ -112,6 +116,7 @@ def test_an_offset_behind_the_end_is_refused(shell: Any, topic: str) -> None:
     assert "offset 4" in error_of(done)["message"]
 
 
+@pytest.mark.long
 def test_a_topic_is_replayed_from_anywhere(shell: Any, topic: str) -> None:
     assert shell.ok("topic", "replay", topic) == "a\nb\nc\n"
     assert shell.ok("topic", "replay", topic, "--from", "1", "-n", "1") == "b\n"
@@ -125,6 +130,7 @@ def test_a_topic_is_replayed_from_anywhere(shell: Any, topic: str) -> None:
     assert shell("topic", "replay", "nowhere").returncode == 3
 
 
+@pytest.mark.long
 def test_a_followed_replay_prints_what_comes(shell: Any, topic: str) -> None:
     words = ["--endpoint", shell.endpoint, "topic", "replay", topic, "--from", "latest", "--follow", "-n", "2"]
     with subprocess.Popen([sys.executable, "-m", "penstock.cli", *words], stdout=subprocess.PIPE) as follows:

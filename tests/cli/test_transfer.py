@@ -115,6 +115,7 @@ def target() -> Iterator[PrivateDaemon]:
         yield daemon
 
 
+@pytest.mark.long
 def test_another_cluster_takes_everything_over(source: PrivateDaemon, exported: str, target: PrivateDaemon) -> None:
     there = Shell(target.endpoint)
     (counts,) = there.json("import", stdin=exported)
@@ -143,6 +144,7 @@ def test_another_cluster_takes_everything_over(source: PrivateDaemon, exported: 
     assert (again.returncode, "this file was imported already" in again.stderr) == (EXISTS, True)
 
 
+@pytest.mark.long
 def test_an_import_into_a_cluster_with_these_names_changes_nothing(exported: str, empty: PrivateDaemon) -> None:
     there = Shell(empty.endpoint)
     there.ok("table", "create", "menu")
@@ -230,6 +232,7 @@ def admin_of(daemon: PrivateDaemon, home: Path) -> Person:
     return person
 
 
+@pytest.mark.long
 def test_users_come_with_their_roles_and_jobs(empty: PrivateDaemon, tmp_path: Path) -> None:
     with PrivateDaemon(USERS) as first, PrivateDaemon(USERS) as second:
         there, here = admin_of(first, tmp_path / "first"), admin_of(second, tmp_path / "second")

@@ -98,6 +98,7 @@ def test_health_needs_a_login_only_to_tell_whether_the_node_is_ready(
     assert admin.ok("health", "--ready", "--timeout", "30s") == "ok\n"
 
 
+@pytest.mark.long
 def test_a_job_of_one_person_runs_in_the_pool_of_another(
     admin: Person, ana: Person, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -122,6 +123,7 @@ def test_a_job_of_one_person_runs_in_the_pool_of_another(
         stop(process)
 
 
+@pytest.mark.long
 def test_a_list_of_all_jobs_has_those_that_one_may_see(admin: Person, ana: Person) -> None:
     for queue in ("shared", "secret", "counted"):
         admin.ok("queue", "create", queue)
@@ -132,6 +134,7 @@ def test_a_list_of_all_jobs_has_those_that_one_may_see(admin: Person, ana: Perso
     assert {"shared/0", "secret/0", "counted/0"} <= {row["id"] for row in admin.json("job", "list")}
 
 
+@pytest.mark.long
 def test_an_admin_sees_who_is_connected_and_cuts_a_client_off(admin: Person, ana: Person) -> None:
     with penstock.connect(token=ana.ok("token", "add", "script"), name="script.py") as client:
         (row,) = [row for row in admin.json("client", "list") if row["name"] == "script.py"]
@@ -142,6 +145,7 @@ def test_an_admin_sees_who_is_connected_and_cuts_a_client_off(admin: Person, ana
         assert row["id"] not in {row["id"] for row in admin.json("client", "list")}
 
 
+@pytest.mark.long
 def test_everybody_may_do_what_the_roles_allow(admin: Person, ana: Person) -> None:
     assert admin.json("whoami")[0]["grants"] == ["admin"]
     denied = ana("queue", "create", "lab.a")
@@ -155,6 +159,7 @@ def test_everybody_may_do_what_the_roles_allow(admin: Person, ana: Person) -> No
     assert ana("queue", "delete", "lab.a", "--yes").returncode == DENIED
 
 
+@pytest.mark.long
 def test_a_name_that_a_user_may_not_see_is_not_proposed(admin: Person, tmp_path: Path) -> None:
     admin.ok("queue", "create", "lob.prices")
     guest = Person("", tmp_path)
@@ -163,12 +168,14 @@ def test_a_name_that_a_user_may_not_see_is_not_proposed(admin: Person, tmp_path:
     assert "there is no queue 'lab.prices'\n" in guest("job", "submit", "lab.prices", "1").stderr
 
 
+@pytest.mark.long
 def test_an_admin_logs_a_user_out_who_may_log_in_again(admin: Person, ana: Person) -> None:
     assert admin.json("user", "logout", "ana") == [{"logged_out": "ana"}]
     assert "log in again: penstock login" in ana("whoami").stderr
     ana.ok("login", "--password-stdin", stdin=PASSWORD)
 
 
+@pytest.mark.long
 def test_a_disabled_user_is_out_at_once(admin: Person, ana: Person) -> None:
     admin.ok("user", "disable", "ana")
     assert ana("whoami").returncode == DENIED
@@ -177,6 +184,7 @@ def test_a_disabled_user_is_out_at_once(admin: Person, ana: Person) -> None:
     assert ana.json("whoami")[0]["user"] == "ana"
 
 
+@pytest.mark.long
 def test_a_new_password_ends_all_logins(ana: Person) -> None:
     ana.ok("token", "add", "ci")
     changed = ana("user", "password", "--password-stdin", "--json", stdin=f"{PASSWORD}\nfour other words\n")
@@ -190,6 +198,7 @@ def test_a_new_password_ends_all_logins(ana: Person) -> None:
     ana.ok("login", "--password-stdin", stdin=PASSWORD)
 
 
+@pytest.mark.long
 def test_the_owner_of_a_node_gets_back_in_without_a_password(daemon: PrivateDaemon, admin: Person) -> None:
     config = daemon.folder / "daemon.toml"
     words = ("user", "password", "admin", "--config", str(config), "--data", str(daemon.data), "--password-stdin")
@@ -198,6 +207,7 @@ def test_the_owner_of_a_node_gets_back_in_without_a_password(daemon: PrivateDaem
     admin.ok("login", "--password-stdin", stdin="the lost one is gone")
 
 
+@pytest.mark.long
 def test_a_token_that_was_made_beside_a_node_has_the_address_for_others() -> None:
     with PrivateDaemon(f'[node]\nadvertise = "tcp://broker.test:7470"\n{USERS}') as daemon:
         node = ("--config", str(daemon.folder / "daemon.toml"), "--data", str(daemon.data))
@@ -205,6 +215,7 @@ def test_a_token_that_was_made_beside_a_node_has_the_address_for_others() -> Non
     assert [*token.address.nodes] == ["tcp://broker.test:7470"]
 
 
+@pytest.mark.long
 def test_a_program_with_a_token_makes_short_ones_for_its_jobs(ana: Person, tmp_path: Path) -> None:
     scheduler = Person("", tmp_path / "scheduler")
     scheduler.ok(
@@ -221,6 +232,7 @@ def test_a_program_with_a_token_makes_short_ones_for_its_jobs(ana: Person, tmp_p
     assert ana.json("token", "list") == []
 
 
+@pytest.mark.long
 def test_without_passwords_people_work_with_tokens(tmp_path: Path) -> None:
     with PrivateDaemon(USERS) as daemon:
         node = ("--config", str(daemon.folder / "daemon.toml"), "--data", str(daemon.data))
@@ -250,6 +262,7 @@ def test_without_passwords_people_work_with_tokens(tmp_path: Path) -> None:
         ana.ok("login", address, "--user", "ana", "--password-stdin", stdin=PASSWORD)
 
 
+@pytest.mark.long
 def test_a_password_file_may_have_spaces_at_the_ends(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     file = tmp_path / "password"
     file.write_bytes(b"  four random words \r\n")
@@ -268,6 +281,7 @@ def test_who_has_logged_out_has_no_key_any_more(ana: Person) -> None:
     assert "refused the key of context ana" in ana("whoami").stderr
 
 
+@pytest.mark.long
 def test_one_of_several_logins_is_used(
     admin: Person, ana: Person, address: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -289,6 +303,7 @@ def test_one_of_several_logins_is_used(
         raise penstock.Timeout("nobody is there")
 
 
+@pytest.mark.long
 def test_logins_and_tokens_follow_their_cluster_to_new_nodes(
     ana: Person, address: str, daemon: PrivateDaemon, tmp_path: Path
 ) -> None:
@@ -325,6 +340,7 @@ def test_logins_and_tokens_follow_their_cluster_to_new_nodes(
     assert "cannot read the address" in stranger("whoami", "--endpoint", "file:///no/such/file").stderr
 
 
+@pytest.mark.long
 def test_a_token_is_pasted_at_a_terminal_which_does_not_show_it(admin: Person, tmp_path: Path) -> None:
     token, person = admin.ok("token", "add", "pasted"), Person("", tmp_path)
     terminal, stdin = pty.openpty()
@@ -344,6 +360,7 @@ def test_a_token_is_pasted_at_a_terminal_which_does_not_show_it(admin: Person, t
     assert person.json("whoami")[0]["kind"] == "token"
 
 
+@pytest.mark.long_except("2-this is no address-login tcp://127.0.0.1:7470 --user ana")
 @pytest.mark.parametrize(
     ("code", "wanted", "line"),
     [
@@ -411,6 +428,7 @@ def test_a_mistake_is_named_and_changes_nothing(
     assert state() == before
 
 
+@pytest.mark.long
 def test_another_user_takes_over_what_ends_with_one_who_leaves(client: penstock.Client, admin: Person) -> None:
     """Pools and CI get new tokens before the old ones end."""
     users = client.users
@@ -450,6 +468,7 @@ def test_another_user_takes_over_what_ends_with_one_who_leaves(client: penstock.
     assert (info.user, info.paused) == ("services", False)
 
 
+@pytest.mark.long
 def test_a_schedule_that_stops_with_a_right_is_reported_at_once(client: penstock.Client, admin: Person) -> None:
     client.create_queue("chores")
     client.users.add("nora", roles=["manager"])
@@ -466,6 +485,7 @@ def test_a_schedule_that_stops_with_a_right_is_reported_at_once(client: penstock
     client.delete("chores")
 
 
+@pytest.mark.long
 def test_the_python_client_manages_users_too(client: penstock.Client, address: str) -> None:
     assert client.whoami().kind == "token"
     assert client.users.add("bob", PASSWORD, ["other"]) == client.users.get("bob")
@@ -479,6 +499,7 @@ def test_the_python_client_manages_users_too(client: penstock.Client, address: s
         client.logout()
 
 
+@pytest.mark.long
 def test_a_slow_client_gets_the_reply_to_the_request_that_revokes_its_key(client, address, monkeypatch):
     send, closed = NodeSocket.send, []
 
@@ -517,6 +538,7 @@ def test_an_event_loop_goes_on_while_a_password_becomes_a_key(admin: Person) -> 
     assert asyncio.run(add()) > 10
 
 
+@pytest.mark.long
 def test_who_may_only_push_waits_for_his_jobs_and_reads_them_in_all_ways(
     client: penstock.Client, admin: Person, tmp_path: Path
 ) -> None:

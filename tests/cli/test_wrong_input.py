@@ -206,6 +206,7 @@ def test_there_are_many_cases() -> None:
     assert len(CASES) > 80
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("code", "wanted", "line"), CASES, ids=[line for *_, line in CASES])
 def test_a_mistake_is_named_and_changes_nothing(
     shop: penstock.Client, typed: Any, code: int, wanted: str, line: str

@@ -2,6 +2,7 @@
 
 from typing import Any
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -65,11 +66,13 @@ def offsets(ranges: Any) -> list[int]:
 ranges = st.lists(st.tuples(st.integers(0, 50), st.integers(1, 5)), min_size=1, max_size=8)
 
 
+@pytest.mark.slow
 @given(ranges)
 def test_joining_keeps_every_message_in_its_place(given_ranges: list[tuple[int, int]]) -> None:
     assert offsets(joined(given_ranges)) == offsets(given_ranges)
 
 
+@pytest.mark.slow
 @given(ranges.filter(lambda some: len(offsets(some)) > 1))
 def test_halves_have_the_same_operation_and_messages(given_ranges: list[tuple[int, int]]) -> None:
     bodies = [str(offset).encode() for offset in offsets(given_ranges)]

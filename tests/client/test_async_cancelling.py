@@ -54,6 +54,7 @@ def test_a_cancelled_receive_loses_no_message(with_client: Play, prefetch: int) 
     with_client(play)
 
 
+@pytest.mark.slow
 def test_what_a_cancelled_receive_without_prefetch_asked_for_is_called_off(with_client: Play) -> None:
     async def play(client: AsyncClient, queue: str) -> None:
         async def parked() -> bool:
@@ -116,6 +117,7 @@ def test_waits_that_are_cancelled_free_their_places_at_the_daemon(with_client: P
     with_client(play)
 
 
+@pytest.mark.slow
 def test_a_cancelled_call_has_its_job_cancelled(with_client: Play) -> None:
     async def play(client: AsyncClient, queue: str) -> None:
         async def ready(number: int) -> bool:
@@ -134,6 +136,7 @@ def test_a_cancelled_call_has_its_job_cancelled(with_client: Play) -> None:
 # -- the end -----------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_closing_ends_what_waits_and_gives_leases_back(with_client: Play, daemon: PrivateDaemon) -> None:
     async def play(client: AsyncClient, queue: str) -> None:
         other = await penstock.connect_async(daemon.endpoint)
@@ -158,6 +161,7 @@ def test_closing_ends_what_waits_and_gives_leases_back(with_client: Play, daemon
     with_client(play)
 
 
+@pytest.mark.slow
 def test_an_error_in_the_body_is_the_one_that_is_raised(run: Run, daemon: PrivateDaemon) -> None:
     async def main() -> None:
         async def refused(error: Exception | None) -> None:
@@ -195,6 +199,7 @@ def test_a_close_that_is_cancelled_disconnects_all_the_same(run: Run, daemon: Pr
     run(main())
 
 
+@pytest.mark.slow
 def test_without_a_daemon_connecting_fails_after_retry_for(run: Run) -> None:
     async def main() -> None:
         with pytest.raises(penstock.Timeout):
@@ -216,6 +221,7 @@ def test_a_client_belongs_to_its_loop(daemon: PrivateDaemon) -> None:
         runner.run(client.close())
 
 
+@pytest.mark.slow
 def test_a_loop_that_is_shut_down_amid_everything_complains_of_nothing(run: Run, daemon: PrivateDaemon) -> None:
     async def main() -> None:
         async with penstock.connect_async(daemon.endpoint, retry_for=START_S) as client:
@@ -238,6 +244,7 @@ def test_a_loop_that_is_shut_down_amid_everything_complains_of_nothing(run: Run,
     run(main())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("loop", FACTORIES)
 def test_a_client_that_was_not_closed_is_reported_and_does_not_block_the_exit(loop: str, daemon: PrivateDaemon) -> None:
     async def main() -> None:
@@ -250,6 +257,7 @@ def test_a_client_that_was_not_closed_is_reported_and_does_not_block_the_exit(lo
         gc.collect()
 
 
+@pytest.mark.slow
 def test_no_thread_is_started(with_client: Play) -> None:
     before = set(threading.enumerate())  # those of earlier tests may still end
 

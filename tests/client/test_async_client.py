@@ -18,6 +18,7 @@ from .loops import LIMIT_S, Play, Run, note_renewals, settle_down, take, worker
 # -- messages ----------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_messages_are_sent_received_and_acked(with_client: Play) -> None:
     async def play(client: AsyncClient, queue: str) -> None:
         async with client.producer(queue) as producer:
@@ -42,6 +43,7 @@ def test_messages_are_sent_received_and_acked(with_client: Play) -> None:
     with_client(play)
 
 
+@pytest.mark.slow
 def test_what_leaves_in_many_batches_arrives_in_order(with_client: Play) -> None:
     async def play(client: AsyncClient, queue: str) -> None:
         async with client.producer(queue, batch_max=10) as producer:
@@ -56,6 +58,7 @@ def test_what_leaves_in_many_batches_arrives_in_order(with_client: Play) -> None
     with_client(play)
 
 
+@pytest.mark.slow
 def test_flush_raises_a_refusal_that_no_receipt_has_raised(with_client: Play) -> None:
     async def play(client: AsyncClient, queue: str) -> None:
         await client.configure(queue, max_messages=1)
@@ -101,6 +104,7 @@ def test_leases_are_renewed_while_the_loop_does_other_things(
     run(main())
 
 
+@pytest.mark.slow
 def test_a_lost_lease_is_raised_by_the_receipt(with_client: Play) -> None:
     async def play(client: AsyncClient, queue: str) -> None:
         async with client.producer(queue) as producer:
@@ -132,6 +136,7 @@ def test_a_consumer_is_stopped_from_a_thread_and_from_a_task(with_client: Play) 
 # -- many tasks --------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.long_except("asyncio")
 @pytest.mark.slow
 def test_many_tasks_share_a_client(with_client: Play) -> None:
     tasks, each = 30, 10

@@ -58,6 +58,7 @@ def test_what_is_under_way_survives_a_daemon_that_is_killed(loop: str, own_daemo
     run_in(loop, main())
 
 
+@pytest.mark.long
 def test_a_primary_that_is_killed_is_followed_and_nothing_is_lost(cluster: Cluster) -> None:
     sent = 600
 

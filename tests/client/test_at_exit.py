@@ -30,6 +30,7 @@ def ended(program: str, broker: Broker) -> subprocess.CompletedProcess[str]:
     return subprocess.run([sys.executable, "-c", program], env=env, capture_output=True, text=True, timeout=LIMIT_S)
 
 
+@pytest.mark.long_except("send(1000, linger='1h')")
 @pytest.mark.parametrize(
     "end",
     [
@@ -69,6 +70,7 @@ def test_refused_messages_are_named(timed: penstock.Client, broker: Broker) -> N
     assert "messages for 'small' were refused" in end.stderr
 
 
+@pytest.mark.long
 def test_what_no_daemon_has_confirmed_is_counted(timed: penstock.Client, broker: Broker) -> None:
     """The messages of an event loop that has ended cannot be sent any more."""
     program = """

@@ -125,6 +125,7 @@ def test_purge_returns_the_number_of_deleted_messages(client: penstock.Client, q
     assert client.describe(queue).unfinished == 0
 
 
+@pytest.mark.slow
 def test_a_paused_queue_gives_nothing_until_it_is_resumed(client: penstock.Client, queue: str) -> None:
     assert client.pause(queue).paused
     with client.producer(queue) as producer:
@@ -147,6 +148,7 @@ def test_peeking_takes_nothing(client: penstock.Client, queue: str) -> None:
         messages[0].ack()
 
 
+@pytest.mark.slow
 def test_peeking_shows_all_that_was_asked_for_even_if_it_takes_several_answers(
     client: penstock.Client, queue: str
 ) -> None:
@@ -172,6 +174,7 @@ def test_a_duration_that_is_none_is_named(client: penstock.Client, duration: Any
         client.create_queue("never", retry_delay=duration)
 
 
+@pytest.mark.slow
 def test_the_default_name_of_a_client_is_its_program_host_and_process(
     client: penstock.Client, daemon: Any, queue: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -274,6 +277,7 @@ def test_a_dead_job_can_be_tried_again_as_a_new_one(client: penstock.Client, que
         assert again.wait(LIMIT_S) == "dead"
 
 
+@pytest.mark.slow
 def test_a_job_is_described_with_what_it_was_submitted_with_also_when_it_is_dead(
     client: penstock.Client, queue: str
 ) -> None:
@@ -327,6 +331,7 @@ def test_arguments_that_cannot_travel_are_refused_before_anything_is_sent(client
     assert client.describe(queue).ready == 0
 
 
+@pytest.mark.slow
 def test_many_jobs_keep_their_order(client: penstock.Client, queue: str) -> None:
     jobs = client.submit_many(queue, range(12_000))
     assert [job.offset for job in jobs] == list(range(12_000))
@@ -370,6 +375,7 @@ def test_jobs_that_were_acked_plainly_are_ended_too(client: penstock.Client, que
         assert [job.status() for job in client.as_completed(jobs, timeout=LIMIT_S)] == ["done"] * 3
 
 
+@pytest.mark.slow
 def test_a_second_round_does_not_read_the_first_one_again(client: penstock.Client, queue: str) -> None:
     with pool(client, queue, double):
         first = client.submit_many(queue, range(20))
@@ -379,6 +385,7 @@ def test_a_second_round_does_not_read_the_first_one_again(client: penstock.Clien
         assert len(list(client.as_completed(second, timeout=LIMIT_S))) == 20
 
 
+@pytest.mark.slow
 def test_a_timeout_error_contains_the_time(client: penstock.Client, queue: str) -> None:
     with pytest.raises(penstock.Timeout, match=r"job .*/0 is (queued|expired) and did not end within 0\.05 s"):
         client.call(queue, 1, timeout="50ms")
@@ -389,6 +396,7 @@ def test_a_timeout_error_contains_the_time(client: penstock.Client, queue: str) 
         jobs.results(timeout=0)
 
 
+@pytest.mark.slow
 def test_as_completed_gives_up_in_time(client: penstock.Client, queue: str) -> None:
     with pytest.raises(penstock.Timeout, match=r"job .*/0 did not end"):
         list(client.as_completed([client.submit(queue, 1)], timeout=0.05))
@@ -439,6 +447,7 @@ def test_results_arrive_with_their_jobs_in_whatever_order_they_are_completed(
     assert [outcome.value for outcome in client.drain(queue)] == list(range(30))
 
 
+@pytest.mark.slow
 def test_large_results_travel_in_several_requests(client: penstock.Client, queue: str) -> None:
     jobs = client.submit_many(queue, range(4))
     with client.consumer(queue) as consumer:

@@ -51,6 +51,7 @@ def test_answers_are_read_without_a_waiting_thread(fake: FakeDaemon, connection:
     wait_until(lambda: request.done, "the answer arrives")
 
 
+@pytest.mark.slow
 def test_answers_come_also_when_the_background_thread_has_learned_to_look_seldom(
     fake: FakeDaemon, connection: Connection
 ) -> None:
@@ -93,6 +94,7 @@ class GatedPoll:
         return self._gate(self._poll.poll, timeout_ms)
 
 
+@pytest.mark.slow
 def test_the_background_thread_wakes_the_new_leader_whose_answer_it_received(
     fake: FakeDaemon, connection: Connection
 ) -> None:
@@ -138,6 +140,7 @@ def test_the_background_thread_wakes_the_new_leader_whose_answer_it_received(
     assert found[0], "the leader polled until its time was over"
 
 
+@pytest.mark.slow
 def test_many_threads_share_a_connection(fake: FakeDaemon, connection: Connection) -> None:
     fake.handle = lambda request: ("ok", dict(request.args), None)
     wrong: list[object] = []
@@ -186,6 +189,7 @@ def test_a_wait_ends_when_its_time_is_over(fake: FakeDaemon, connection: Connect
         assert not connection.wait(lambda: request.done, 0.02)
 
 
+@pytest.mark.slow
 def test_a_signal_handler_may_use_the_client_that_waits(fake: FakeDaemon, connection: Connection) -> None:
     fake.handle = lambda request: None if request.op == "pull" else ("ok", {}, None)
     parked, seen = Request("pull", {}, wait_ms=60_000), []
@@ -281,6 +285,7 @@ def test_after_a_fork_the_child_has_to_connect_again(fake: FakeDaemon, connectio
     connection.call("ping", {})  # the parent's goes on
 
 
+@pytest.mark.slow
 def test_a_client_can_be_closed_after_a_fork_while_another_thread_used_it(client: penstock.Client) -> None:
     producer = client.producer("any")
     is_held, may_end = threading.Event(), threading.Event()
@@ -304,6 +309,7 @@ def test_a_client_can_be_closed_after_a_fork_while_another_thread_used_it(client
     assert os.waitpid(child, 0)[1] == 0
 
 
+@pytest.mark.slow
 def test_connecting_without_a_daemon_fails_after_retry_for() -> None:
     with pytest.raises(penstock.Timeout, match=r"no broker at ipc:///nowhere/at/all within 0\.2 s.*`penstock up`"):
         penstock.connect("ipc:///nowhere/at/all", retry_for=0.2)

@@ -2,6 +2,7 @@
 
 from typing import Any, cast
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -30,6 +31,7 @@ some_ranges = st.lists(st.tuples(st.integers(0, 9), st.integers(1, 4)), min_size
 )
 
 
+@pytest.mark.slow
 @given(some_ranges, st.data())
 def test_offsets_of_a_run_are_those_of_its_messages(ranges: list[tuple[int, int]], data: st.DataObject) -> None:
     some = delivery(*ranges)
@@ -56,6 +58,7 @@ def test_messages_in_disorder_are_runs_of_neighbours() -> None:
     assert runs_of([e, f, a, b, d, c]) == [(one, 4, 6), (one, 0, 2), (one, 3, 4), (one, 2, 3)]
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(st.booleans(), st.integers(0, 5)), max_size=20))
 def test_runs_name_exactly_the_messages_given(picks: list[tuple[bool, int]]) -> None:
     deliveries = (delivery((0, 6)), delivery((10, 6)))

@@ -9,6 +9,7 @@ import pytest
 import penstock
 
 
+@pytest.mark.slow
 def test_jobs_are_listed_by_position_with_a_limit_and_their_infos(client: penstock.Client, queue: str) -> None:
     submitted = client.submit_many(queue, range(1100))
     submitted[1].cancel()

@@ -72,6 +72,7 @@ def test_all_messages_are_folded_once_and_many_share_a_transaction(
     assert client.fold("payments", "balance", function, wait=WAIT) == 0
 
 
+@pytest.mark.slow
 def test_a_wrong_message_fails_alone_and_is_a_dead_letter_in_the_end(client: penstock.Client) -> None:
     def apply(t: Any, message: Any) -> None:
         user, cents = unpack(message.body)
@@ -87,6 +88,7 @@ def test_a_wrong_message_fails_alone_and_is_a_dead_letter_in_the_end(client: pen
     assert [reason.split(":")[0] for reason in reasons] == ["Conflict", "ValueError"]
 
 
+@pytest.mark.slow
 def test_an_error_that_is_not_of_a_message_ends_the_fold_and_fails_no_message(client: penstock.Client) -> None:
     pay(client, ("a", 1))
     with pytest.raises(penstock.NotFound, match="elsewhere"):
@@ -121,6 +123,7 @@ def test_folds_beside_each_other_and_a_fail_over_count_nothing_twice(
     assert (sum(counts), balances(client)) == (300, {"a": 300})
 
 
+@pytest.mark.slow
 def test_messages_can_be_sent_and_what_all_groups_have_read_is_deleted(client: penstock.Client) -> None:
     client.create_queue("mails")
     pay(client, ("a", 1), ("b", 2), ("c", 3))

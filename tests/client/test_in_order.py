@@ -35,6 +35,7 @@ def numbers(count: int = COUNT) -> Iterator[bytes]:
     return (b"%d" % number for number in range(count))
 
 
+@pytest.mark.slow
 def test_all_messages_before_a_refusal_are_stored_and_none_after_it(client: penstock.Client, small: str) -> None:
     with client.producer(small) as producer, pytest.raises(penstock.QueueFull) as refusal:
         producer.send_all(numbers())
@@ -73,6 +74,7 @@ def test_an_event_loop_sends_them_too(daemon: PrivateDaemon, small: str) -> None
     assert asyncio.run(send()) == (10, 9)
 
 
+@pytest.mark.slow
 def test_jobs_that_do_not_fit_leave_no_gap(client: penstock.Client, small: str) -> None:
     with pytest.raises(penstock.QueueFull) as refusal:
         client.submit_many(small, range(COUNT))
@@ -90,6 +92,7 @@ def test_jobs_with_parents_leave_no_gap_either(client: penstock.Client, queue: s
     assert refusal.value.stored_ids == f"{small}/0-4"
 
 
+@pytest.mark.slow
 def test_submitting_again_adds_the_jobs_that_are_missing(client: penstock.Client, small: str) -> None:
     delays = [0.001 * number for number in range(COUNT)]
     with pytest.raises(penstock.QueueFull) as refusal:

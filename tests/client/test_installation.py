@@ -29,6 +29,7 @@ def test_without_metadata_the_hint_says_where_to_look(monkeypatch: pytest.Monkey
     assert install_hint("plot") == "install what pyproject.toml lists for the extra 'plot'"
 
 
+@pytest.mark.slow
 def test_all_extras_that_the_code_names_exist() -> None:
     known = importlib.metadata.metadata(PACKAGE).get_all("Provides-Extra") or []
     sources = [path.read_text() for folder in DIRECTORIES for path in (ROOT / folder).rglob("*.py")]

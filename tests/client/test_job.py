@@ -42,6 +42,7 @@ def squared(message: Message) -> None:
     message.complete(values.unpack(message.body) ** 2)
 
 
+@pytest.mark.slow
 def test_a_call_submits_waits_and_leaves_nothing_behind(client: Client, queue: str) -> None:
     with worker(client, queue, squared):
         assert [client.call(queue, number, timeout=20) for number in range(20)] == [n * n for n in range(20)]
@@ -82,6 +83,7 @@ def test_who_waits_for_many_jobs_learns_of_acked_ones(client: Client, queue: str
         assert {job.outcome.status for job in client.as_completed(jobs, 20)} == {"done"}
 
 
+@pytest.mark.slow
 def test_many_calls_at_once_get_each_its_own_answer(client: Client, queue: str) -> None:
     answers: dict[int, Any] = {}
 
@@ -125,6 +127,7 @@ def test_a_call_that_fails_raises_what_happened(client: Client, queue: str) -> N
     assert "raise ValueError" in failure.value.traceback
 
 
+@pytest.mark.slow
 def test_a_call_without_an_answer_times_out_and_is_cancelled_unless_it_is_kept(client: Client, queue: str) -> None:
     with pytest.raises(Timeout, match=r"is (queued|expired) and did not end within 0\.2 s"):
         client.call(queue, 1, timeout=0.2)
@@ -311,6 +314,7 @@ def test_waiting_messages_move_to_another_queue(client: Client, queue: str) -> N
     assert [values.unpack(each.body) for each in client.peek(f"{queue}-b", 10)] == list(range(10))
 
 
+@pytest.mark.slow
 def test_a_consumer_learns_that_its_job_was_cancelled(timed: Client) -> None:
     client, queue = timed, "q"  # its clock stands still, so the short lease outlasts a late renewal
     jobs = client.submit_many(queue, range(3))
@@ -394,6 +398,7 @@ def test_submitting_through_a_closed_client_raises_closed(own_daemon: Any) -> No
         client.submit("work", 2)
 
 
+@pytest.mark.slow
 def test_whoever_waits_in_vain_learns_why(timed: penstock.Client, caplog: pytest.LogCaptureFixture) -> None:
     why = r"no pool runs jobs of q: start one with `penstock pool start --tasks MODULE`"
     job, jobs = timed.submit("q", 1), timed.submit_many("q", [2, 3])

@@ -96,6 +96,7 @@ def test_only_what_failed_of_an_array_is_retried(client: penstock.Client, queue:
     assert client.job_array(f"{queue}/0").retry().id == ""  # one that is done
 
 
+@pytest.mark.slow
 def test_the_same_array_retries_what_died_again(client: penstock.Client, queue: str) -> None:
     jobs = client.submit_many(queue, range(5))
     one = client.job_array(f"{queue}/1,4")
@@ -117,6 +118,7 @@ def test_what_has_not_ended_of_an_array_is_cancelled(client: penstock.Client, qu
     assert jobs.cancel() == 0
 
 
+@pytest.mark.slow
 def test_an_array_finds_the_latest_retries_of_its_jobs(client: penstock.Client, queue: str) -> None:
     jobs = client.submit_many(queue, range(5))
     fail_odd(client, queue, 5)

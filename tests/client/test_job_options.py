@@ -44,6 +44,7 @@ def test_what_is_more_urgent_is_given_first_and_in_order_within_one_priority(
         assert bodies(consumer, 5) == [b"2", b"1", b"3", b"0", b"4"]
 
 
+@pytest.mark.slow
 def test_a_delayed_message_comes_when_its_time_has_come(broker: Broker, timed: penstock.Client) -> None:
     with timed.producer("q") as producer:
         producer.send(b"later", delay="10m")
@@ -84,6 +85,7 @@ def test_a_job_of_a_lost_caller_is_not_started(broker: Broker, timed: penstock.C
     assert fault.message == "job q/0 is expired and did not end within 300 s"
 
 
+@pytest.mark.slow
 def test_every_duration_may_be_a_timedelta(broker: Broker) -> None:
     minute, moment = timedelta(minutes=1), timedelta(milliseconds=50)
     client = broker.connect(retry_for=minute)
@@ -221,6 +223,7 @@ def test_a_parent_that_never_was_is_refused(client: penstock.Client, queue: str)
 # -- tries -------------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_a_job_has_a_retry_policy_of_its_own(broker: Broker, timed: penstock.Client) -> None:
     job = timed.submit("q", 1, max_failures=4, retry_delay="10s", retry_backoff="exponential", retry_jitter=0)
     with timed.consumer("q", prefetch=0) as consumer:
@@ -290,6 +293,7 @@ def test_no_more_are_given_than_the_limit_of_the_queue(client: penstock.Client, 
         assert len(consumer.receive_many(10, LIMIT_S)) == 1
 
 
+@pytest.mark.slow
 def test_no_more_are_given_than_the_rate_allows(broker: Broker, timed: penstock.Client) -> None:
     timed.configure("q", rate="1/h")
     with timed.producer("q") as producer:

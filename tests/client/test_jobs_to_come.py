@@ -187,6 +187,7 @@ def test_a_wrong_need_of_one_job_submits_none(client: Client, needs: Iterable[ob
     assert client.describe(QUEUE).ready == 0
 
 
+@pytest.mark.slow
 def test_many_programs_travel_in_one_request(broker: Broker, client: Client) -> None:
     before = client.status()["counters"]["appended"]
     jobs = client.submit_commands(

@@ -24,6 +24,7 @@ CASES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", CASES)
 def test_concurrent_jobs_end_like_jobs_in_a_loop(client, daemon, queue, case):
     options, job = CASES[case]
@@ -44,6 +45,7 @@ def test_concurrent_jobs_end_like_jobs_in_a_loop(client, daemon, queue, case):
     assert asyncio.run(run(f"{queue}-merged", True)) == asyncio.run(run(f"{queue}-single", False))
 
 
+@pytest.mark.slow
 def test_each_merged_job_keeps_its_own_id(client, daemon, queue):
     async def run():
         async with penstock.connect_async(daemon.endpoint) as other:
@@ -67,6 +69,7 @@ def test_jobs_with_a_key_keep_their_order_beside_a_refused_job(client, daemon, q
     assert [values.unpack(it.body) for it in client.peek(name)] == [0, 1, 2, 3]
 
 
+@pytest.mark.slow
 def test_many_tasks_need_few_log_entries(client, daemon, queue):
     async def run():
         async with penstock.connect_async(daemon.endpoint) as other:
@@ -78,6 +81,7 @@ def test_many_tasks_need_few_log_entries(client, daemon, queue):
     assert requests < 15
 
 
+@pytest.mark.slow
 def test_each_thread_gets_its_own_job(client, queue):
     with ThreadPoolExecutor(16) as threads:
         offsets = [*threads.map(lambda n: client.submit(queue, n).offset, range(300))]

@@ -37,6 +37,7 @@ def test_a_receipt_returns_the_offset(client: penstock.Client, queue: str) -> No
         assert [producer.send(b"x").wait(LIMIT_S) for _ in range(3)] == [0, 1, 2]
 
 
+@pytest.mark.slow
 def test_messages_of_a_loop_keep_their_order_and_their_offsets(client: penstock.Client, queue: str) -> None:
     with client.producer(queue) as producer:
         receipts = [producer.send(b"%d" % number) for number in range(5000)]
@@ -138,6 +139,7 @@ def test_a_body_that_changes_after_sending_arrives_as_it_was(client: penstock.Cl
         assert take(consumer, 2)[1].body == b"before"
 
 
+@pytest.mark.slow
 def test_large_messages_arrive(client: penstock.Client, queue: str) -> None:
     bodies = [os.urandom(size) for size in (1, 300_000, 10, 5_000_000)]
     with client.producer(queue) as producer:
@@ -168,6 +170,7 @@ def test_lingering_messages_leave_by_themselves(client: penstock.Client, queue: 
         assert len(take(consumer, 2)) == 2
 
 
+@pytest.mark.slow
 def test_threads_share_a_producer(client: penstock.Client, queue: str) -> None:
     offsets: list[int] = []
     with client.producer(queue) as producer:
@@ -419,6 +422,7 @@ def test_a_queue_that_is_deleted_ends_a_wait(client: penstock.Client, queue: str
             consumer.receive(timeout=LIMIT_S)
 
 
+@pytest.mark.slow
 def test_threads_share_a_consumer(client: penstock.Client, queue: str) -> None:
     workers = 4
     with client.producer(queue) as producer:
@@ -481,6 +485,7 @@ def test_groups_are_made_and_deleted(client: penstock.Client) -> None:
 # -- a broker that dies ------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_nothing_is_lost_or_done_twice_when_the_daemon_is_killed(own_daemon: Any) -> None:
     with penstock.connect(own_daemon.endpoint, retry_for=LIMIT_S) as client:

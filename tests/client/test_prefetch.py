@@ -34,6 +34,7 @@ def after(empty: int) -> Any:
     return handle
 
 
+@pytest.mark.slow
 def test_without_prefetch_a_receive_pulls_again_until_a_message_comes(fake: Any) -> None:
     fake.handle = after(2)
     with penstock.connect(fake.endpoint) as client, client.consumer("work", prefetch=0) as consumer:
@@ -45,6 +46,7 @@ def test_without_prefetch_a_receive_pulls_again_until_a_message_comes(fake: Any)
     assert waits == sorted(waits, reverse=True)  # never longer than what is left of the time
 
 
+@pytest.mark.slow
 def test_without_prefetch_and_timeout_a_receive_pulls_for_ever(fake: Any) -> None:
     fake.handle = after(1)
     with penstock.connect(fake.endpoint) as client, client.consumer("work", prefetch=0) as consumer:
@@ -76,6 +78,7 @@ def test_what_comes_as_the_wait_is_ended_is_received(fake: Any) -> None:
         assert consumer.receive(timeout=0.05) is not None
 
 
+@pytest.mark.slow
 def test_a_message_that_comes_after_the_receive_ended_is_given_back(fake: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(prefetch, "ANSWER_S", 0.0)
     late = threading.Event()
@@ -128,6 +131,7 @@ def test_without_prefetch_no_time_is_enough_for_what_is_there(client: penstock.C
         assert consumer.receive(timeout=0) is None
 
 
+@pytest.mark.slow
 def test_a_lease_may_be_lost_after_the_consumer_has_closed(fake: Any) -> None:
     """The answer to a renewal comes after `close` has given the prefetched messages back."""
     late, deliveries = threading.Event(), [0]
@@ -202,6 +206,7 @@ def test_jobs_behind_a_long_one_are_given_back(timed: penstock.Client, broker: B
     assert sorted(done[0] + done[1]) == list(range(60))
 
 
+@pytest.mark.slow
 def test_a_consumer_asks_for_more_only_after_the_answer(timed: penstock.Client) -> None:
     """If the answers to two pulls were lost, the first one could bring later messages than the second has leased."""
     with timed.consumer("q") as consumer:
@@ -218,6 +223,7 @@ def test_a_consumer_asks_for_more_only_after_the_answer(timed: penstock.Client) 
     assert set(most_open) == {1}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("timeout", [0, 2 * prefetch.PAUSE_MS / 1000])
 def test_what_is_there_is_received_without_waiting(timed: penstock.Client, timeout: float) -> None:
     """Also by a program that looks only now and then: no message is on its way to it meanwhile."""

@@ -157,6 +157,7 @@ def test_neighbours_among_parents_are_one_range() -> None:
     assert after_args([job("work/1"), job("work/2"), "work/3-9", "b/10"])["after"] == [["work", 1, 9], ["b", 10, 1]]
 
 
+@pytest.mark.slow
 @given(st.lists(st.integers(0, 10**9), min_size=1, max_size=20))
 def test_the_id_of_an_array_contains_its_jobs(offsets: list[int]) -> None:
     queue, spans = parse_array_id(array_id("a.b/c", spans_of(offsets)))

@@ -23,6 +23,7 @@ def finished(monkeypatch):
         yield client, jobs, asked
 
 
+@pytest.mark.slow
 def test_results_in_order_are_fetched_ahead(finished):
     _, jobs, asked = finished
     assert [job.wait() == "done" and job.result() for job in jobs] == [n != 50 and -n for n in range(200)]

@@ -72,6 +72,7 @@ def test_a_consumer_gets_only_jobs_for_which_it_has_room(client: penstock.Client
             consumer.room = 4  # type: ignore[assignment]
 
 
+@pytest.mark.slow
 def test_the_demand_of_more_queues_than_one_answer_has(client: penstock.Client, queue: str) -> None:
     names = [f"{queue}-{number}" for number in range(DEMAND_MAX + 1)]
     for name in names:

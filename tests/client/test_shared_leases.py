@@ -83,6 +83,7 @@ def test_a_refusal_concerns_the_messages_of_one_lease(broker: Broker) -> None:
     assert client.settle(ack=[news.lease_token]) == {}
 
 
+@pytest.mark.slow
 def test_wrong_arguments_settle_nothing(broker: Broker) -> None:
     client = broker.connect()
     sent(client, 1)
@@ -130,6 +131,7 @@ def test_a_wait_for_messages_to_lease_ends_with_the_first_one_and_is_called_off_
     with_client(play)
 
 
+@pytest.mark.slow
 def test_messages_for_a_task_that_was_cancelled_go_back(with_client: Play) -> None:
     async def play(client: AsyncClient, queue: str) -> None:
         await client.submit(queue, "job")

@@ -107,6 +107,7 @@ def test_a_lost_connection_comes_back_and_nothing_is_done_twice(address: str, ho
     assert len(home.started) == 3
 
 
+@pytest.mark.long
 def test_who_comes_back_late_still_has_what_it_has_leased(address: str, home: Home, queue: str) -> None:
     """By default, the broker waits for 1.5 s after a connection has ended."""
     with penstock.connect(address) as client, client.consumer(queue) as consumer:
@@ -119,6 +120,7 @@ def test_who_comes_back_late_still_has_what_it_has_leased(address: str, home: Ho
         assert client.describe(queue).done == 1
 
 
+@pytest.mark.long
 def test_the_client_says_no_farewell_on_a_broken_connection(address, home, queue, monkeypatch):
     """Only the direction from the broker breaks, and the sender wakes after the session has dropped the link."""
     send, write, written = ssh_link.SshLink._send, ssh_link.write_all, []
@@ -145,6 +147,7 @@ def test_the_client_says_no_farewell_on_a_broken_connection(address, home, queue
     wait_until(lambda: ssh_link.FAREWELL in written, "the farewell of the closed client")
 
 
+@pytest.mark.long
 def test_an_event_loop_and_a_plain_socket_get_there_as_well(address: str, queue: str) -> None:
     import asyncio
 
@@ -156,6 +159,7 @@ def test_an_event_loop_and_a_plain_socket_get_there_as_well(address: str, queue:
     assert mechanism_of(address) == "NULL"
 
 
+@pytest.mark.long
 def test_who_logs_in_through_ssh_needs_no_other_address(home: Home, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_CONFIG_HOME", str(home.folder / "config"))
     address = "ssh://ana@login.test/~/waves"
@@ -288,7 +292,6 @@ def test_a_name_that_was_there_before_may_come_back() -> None:
     assert logins.first["ssh://lgoin"] is missing
 
 
-@pytest.mark.quick
 def test_a_missing_folder_and_a_missing_program_have_exit_codes_of_their_own(home: Home) -> None:
     assert far(home, "ssh://login/~/nothing").returncode == 72
     shutil.rmtree(home.folder / "my waves")

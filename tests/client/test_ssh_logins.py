@@ -177,6 +177,7 @@ def test_an_unconfirmed_login_is_not_repeated(site: Site, monkeypatch: pytest.Mo
     assert len(site.servers) == 1
 
 
+@pytest.mark.long
 def test_a_missing_broker_does_not_cause_a_second_prompt(site: Site) -> None:
     site.configure(JUMP)
     site.export(f"PENSTOCK_ENDPOINT=ipc://{site.home}/nobody")
@@ -199,6 +200,7 @@ def test_a_login_that_reached_no_server_may_still_prompt(site: Site) -> None:
     assert attempt(logins).found is not None
 
 
+@pytest.mark.long
 def test_a_jump_host_neither_prompts_again_nor_gets_an_empty_password(site: Site) -> None:
     site.configure(JUMP)
     logins = SshLogins()
@@ -208,6 +210,7 @@ def test_a_jump_host_neither_prompts_again_nor_gets_an_empty_password(site: Site
     assert "Failed" not in (site.home / "log").read_text()
 
 
+@pytest.mark.long
 def test_closing_a_client_leaves_other_sessions_alone(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ssh_link, "END_S", 0.1)
     site.configure(SHARING)
@@ -223,6 +226,7 @@ def test_closing_a_client_leaves_other_sessions_alone(site: Site, monkeypatch: p
     assert len(site.servers) == 1
 
 
+@pytest.mark.long
 def test_a_silent_shared_connection_is_bypassed_and_kept(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ssh_link, "SHARED_S", 0.3)
     site.configure(SHARING + "ControlPersist 60\n")
@@ -247,6 +251,7 @@ def test_the_path_of_a_tcsh_login_is_searched(site: Site) -> None:
     penstock.connect(ADDRESS).close()
 
 
+@pytest.mark.long
 def test_a_python_from_a_module_is_explained_and_works_with_the_login_profile(site: Site) -> None:
     # The message and the exit code are those of glibc's dynamic loader.
     said = "python: error while loading shared libraries: libpython3.12.so"

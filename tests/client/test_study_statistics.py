@@ -43,6 +43,7 @@ def test_idle_time_is_counted_and_explained() -> None:
     assert study_file(study, bars.data(study)).count("</script>") == 2, "the name of the pool stays text"
 
 
+@pytest.mark.slow
 def test_a_timeline_of_very_many_jobs_has_a_bounded_number_of_bars(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(timeline, "BARS_MAX", 50)
     study, bars = study_of([1] * 1_000 + [900])

@@ -235,6 +235,7 @@ def test_an_id_of_somebody_else_is_an_error_also_if_others_give_their_jobs(
         assert refusal.value.job is None
 
 
+@pytest.mark.slow
 def test_thousands_of_submitted_jobs_come_back_with_few_requests(client: penstock.Client, book: Queue) -> None:
     ids = [str(number) for number in range(7_000)]
     first = client.submit_many("work", range(5_500), ids=ids[:5_500])
@@ -245,6 +246,7 @@ def test_thousands_of_submitted_jobs_come_back_with_few_requests(client: penstoc
     assert len(book.appends) - requests <= 4
 
 
+@pytest.mark.slow
 def test_a_long_array_is_cut_and_its_lists_with_it(client: penstock.Client, book: Queue) -> None:
     count = 12_000
     jobs = client.submit_many("work", range(count), ids=[str(n) for n in range(count)], delays=list(range(count)))

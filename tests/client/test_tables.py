@@ -73,6 +73,7 @@ def test_a_change_with_an_old_version_is_refused(table: Table) -> None:
     assert table.get("pizza") is None
 
 
+@pytest.mark.slow
 def test_a_scan_reads_all_pages(timed: Client, table: Table) -> None:
     keys = [f"n/{number:04}" for number in range(2_500)]
     for first in range(0, len(keys), 1_000):
@@ -214,6 +215,7 @@ def test_moves_retries_and_runs_with_once_are_done_once(
         timed.move("target", "q", once="k" * 91)
 
 
+@pytest.mark.slow
 def test_what_a_function_reads_still_holds_when_it_writes(broker: Broker, table: Table) -> None:
     """Four clients count up by reading and writing."""
 
@@ -360,6 +362,7 @@ def test_a_mirror_follows_its_table(broker: Broker, timed: Client, table: Table)
 # -- holds and locks ---------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_rows_live_as_long_as_their_hold(broker: Broker, timed: Client, table: Table) -> None:
     with timed.hold("1h") as hold:
         table.put("worker", "me", lease=hold)
@@ -382,6 +385,7 @@ def test_a_queue_lives_as_long_as_its_hold(timed: Client) -> None:
         timed.create_queue("replies", lease=7)  # type: ignore[arg-type]
 
 
+@pytest.mark.slow
 def test_a_lock_goes_to_whoever_asked_first(broker: Broker, timed: Client, table: Table) -> None:
     owners: list[tuple[int, int]] = []
 
@@ -408,6 +412,7 @@ def test_a_lock_goes_to_whoever_asked_first(broker: Broker, timed: Client, table
         t.expect(lock)
 
 
+@pytest.mark.slow
 def test_a_lock_is_lost_when_somebody_deletes_its_row(broker: Broker, table: Table) -> None:
     lock = table.lock("db", lease="1s")
     table.delete(lock.row)
@@ -417,6 +422,7 @@ def test_a_lock_is_lost_when_somebody_deletes_its_row(broker: Broker, table: Tab
     lock.release()
 
 
+@pytest.mark.slow
 def test_a_lock_with_permits_has_so_many_owners(table: Table) -> None:
     first, second = table.lock("db", permits=2), table.lock("db", permits=2)
     table.lock("db/other").release()  # the name of one lock may begin with that of another
@@ -431,6 +437,7 @@ def test_a_lock_with_permits_has_so_many_owners(table: Table) -> None:
 # -- for an event loop -------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_tables_for_an_event_loop(with_client: Play) -> None:
     async def play(client: penstock.AsyncClient, name: str) -> None:
         table = await client.create_table(f"{name}-table")

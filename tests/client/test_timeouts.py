@@ -52,6 +52,7 @@ def frozen() -> Iterator[tuple[penstock.Client, penstock.Job]]:
             yield client, job
 
 
+@pytest.mark.long_except("job.result")
 @pytest.mark.parametrize("name", WAITS)
 def test_a_timeout_holds_although_the_daemon_is_frozen(frozen: tuple[penstock.Client, penstock.Job], name: str) -> None:
     with pytest.raises(penstock.Timeout, match=r"no answer to '\w+' within \d(\.\d+)? s"):

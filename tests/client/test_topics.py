@@ -127,6 +127,7 @@ def test_what_was_leased_ahead_is_not_given_once_the_lease_is_known_to_be_lost(
         again.ack().wait()
 
 
+@pytest.mark.slow
 def test_a_replay_reads_past_all_groups(client: penstock.Client, topic: str) -> None:
     client.create_group(topic, "g")
     publish(client, topic, *[b"%d" % at for at in range(12_000)])

@@ -328,6 +328,7 @@ def test_there_are_many_cases() -> None:
     assert len({title for title, *_ in CASES}) == len(CASES)
 
 
+@pytest.mark.long_except("create_topic ''")
 @pytest.mark.parametrize(("title", "error", "wanted", "call"), CASES, ids=[title for title, *_ in CASES])
 def test_a_mistake_is_named_and_changes_nothing(
     shop: penstock.Client, title: str, error: type[penstock.PenstockError], wanted: str, call: Call

@@ -68,6 +68,7 @@ def test_only_who_listens_may_leave_host_and_port_open() -> None:
             to_connect(text)
 
 
+@pytest.mark.slow
 def test_a_typing_error_never_makes_a_host_of_other_characters() -> None:
     """Whatever is changed in a right one: what is accepted has an address or the name of a host."""
     chance = random.Random(7)

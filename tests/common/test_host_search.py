@@ -44,6 +44,7 @@ def test_a_dead_address_does_not_hide_the_one_that_answers(monkeypatch: pytest.M
     assert str(searched(port).found) == f"tcp://{ALIVE}:{port}"
 
 
+@pytest.mark.slow
 def test_an_address_that_never_answers_delays_the_next_one_only_a_little(
     monkeypatch: pytest.MonkeyPatch, port: int
 ) -> None:

@@ -124,6 +124,7 @@ def test_a_program_means_the_first_of_two_equal_local_times() -> None:
     assert at.astimezone(UTC) == datetime(2030, 10, 27, 0, 30, tzinfo=UTC)
 
 
+@pytest.mark.slow
 @given(st.integers(10**12, 7 * 10**12))
 def test_a_time_can_be_read_as_it_is_shown(at_ms: int) -> None:
     assert moment_ms(past_moment(str(at_ms), NOW), "at") == at_ms

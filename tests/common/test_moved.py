@@ -16,6 +16,7 @@ from penstock.client.jobs.functions import function_job
 from penstock.common.moved import NEW_NAMES, is_in_new_package
 
 
+@pytest.mark.slow
 def test_an_old_path_gives_the_module_itself():
     for old, new in NEW_NAMES.items():
         module = import_module(old)

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -62,6 +63,7 @@ def readings(read: Callable[[str], Any], written: str, way: tuple[Callable[[str]
     return found
 
 
+@pytest.mark.slow
 @given(durations, ways)
 def test_a_duration(written: str, way: Any) -> None:
     assert len(readings(duration_ms, written, way)) == 1
@@ -77,6 +79,7 @@ def test_a_rate(written: str, way: Any) -> None:
     assert len(readings(rate_of, written, way)) == 1
 
 
+@pytest.mark.slow
 @given(times, ways)
 def test_a_time(written: str, way: Any) -> None:
     assert len(readings(lambda text: past_moment(text, NOW), written, way)) <= 1

@@ -52,6 +52,7 @@ def test_the_modules_have_the_same_names_and_signatures():
     assert interface(windows).items() <= interface(linux).items()
 
 
+@pytest.mark.slow
 def test_no_other_module_makes_the_calls_that_differ():
     files = [path for name in DIRECTORIES for path in (ROOT / name).rglob("*.py") if path.parent.name != "system"]
     assert {str(path.relative_to(ROOT)) for path in files if DIFFERENT.search(path.read_text())} == ALLOWED
@@ -141,6 +142,7 @@ def test_a_connection_has_begun_if_it_would_block(monkeypatch):
         assert attempt.fileno() >= 0
 
 
+@pytest.mark.slow
 def test_the_reason_is_kept_if_a_connection_cannot_be_attempted(monkeypatch):
     monkeypatch.setattr(zmq.Socket, "connect", Mock(side_effect=zmq.ZMQError(errno.EPROTONOSUPPORT)))
     endpoint = "ipc:///nowhere"

@@ -35,6 +35,7 @@ def test_files_that_were_put_together_have_a_mark_in_the_middle() -> None:
     assert [*text_lines(io.BytesIO("a\n".encode("utf-8-sig") * 2))] == ["a", "a"]
 
 
+@pytest.mark.slow
 def test_many_lines_in_utf_16_are_read_in_parts() -> None:
     lines = [f"{number} ċ" for number in range(50_000)]  # its second byte is that of a line break
     assert [*text_lines(io.BytesIO("\n".join(lines).encode("utf-16")))] == lines

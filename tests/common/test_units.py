@@ -96,6 +96,7 @@ def test_what_is_no_size_is_refused_by_name(written: object) -> None:
         size_bytes(written, "room")  # type: ignore[arg-type]
 
 
+@pytest.mark.slow
 @given(st.integers(0, 10**6), st.sampled_from(sorted(UNIT_MS)), st.integers(0, 10**6), st.sampled_from(sorted(UNIT_MS)))
 def test_parts_of_a_duration_add_up(one: int, unit: str, two: int, other: str) -> None:
     assert duration_ms(f"{one}{unit}{two}{other}") == one * UNIT_MS[unit] + two * UNIT_MS[other]

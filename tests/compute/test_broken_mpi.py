@@ -48,7 +48,7 @@ def launcher(kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
     return f"{script} {{ranks}}"
 
 
-@pytest.mark.long_except("refuses")
+@pytest.mark.long
 def test_a_pool_of_the_daemon_runs_all_other_tasks_and_says_once_what_is_missing(
     kind: str, launcher: str, eventually: Callable[..., None]
 ) -> None:

@@ -45,6 +45,7 @@ def test_a_task_that_checks_for_cancellation_ends_by_itself(start: Start, tmp_pa
     assert stopped.exists()
 
 
+@pytest.mark.long
 def test_a_task_that_ignores_its_cancellation_is_killed_after_the_grace(start: Start, tmp_path: Path) -> None:
     began = tmp_path / "began"
     run = start([("ignore", {"began": str(began)}), *SQUARES], cancel_grace_s=0.1, ranks=1, **REPORTING)
@@ -111,6 +112,7 @@ def test_a_collective_job_that_ignores_its_cancellation_ends_its_world(start: St
     assert all_but(run, 100).state.restarts == 1
 
 
+@pytest.mark.long
 def test_ranks_blocked_by_a_cancelled_member_are_ended(start: Start, tmp_path: Path) -> None:
     began = tmp_path / "began"
     run = start([("one_obeys", {"began": str(began)}), *SQUARES], cancel_grace_s=60.0, **REPORTING)
@@ -119,6 +121,7 @@ def test_ranks_blocked_by_a_cancelled_member_are_ended(start: Start, tmp_path: P
     assert all_but(run, 0).state.restarts == 1
 
 
+@pytest.mark.long
 def test_a_collective_job_that_has_not_begun_never_does(start: Start, tmp_path: Path) -> None:
     first, second = tmp_path / "first", tmp_path / "second"
     jobs = [

@@ -164,6 +164,7 @@ def makespan_s(ranks: int, jobs: Sequence[Work]) -> float:
     return now_ms / 1000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("arrive_s", [0, 20, 60])
 def test_wide_and_narrow_jobs_end_within_a_tenth_of_the_ideal_time(arrive_s: int) -> None:
     chance = Random(arrive_s)

@@ -49,6 +49,7 @@ def run(broker: Broker, tested: Client, *command: str, **options: Any) -> Comman
     return job.result(LIMIT_S)
 
 
+@pytest.mark.slow
 def test_the_result_has_what_the_program_printed_and_the_log_its_lines(broker: Broker, tested: Client) -> None:
     result = run(broker, tested, "sh", "-c", "echo one; echo two >&2; printf three")
     assert (result["exit_code"], result["stdout"], result["stderr"]) == (0, "one\nthree", "two\n")
@@ -56,6 +57,7 @@ def test_the_result_has_what_the_program_printed_and_the_log_its_lines(broker: B
     assert sorted(tested.job("commands/0").describe().lines) == ["one", "three", "two"]
 
 
+@pytest.mark.slow
 def test_a_program_runs_in_the_folder_of_its_submitter_and_knows_its_job(
     broker: Broker, tested: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -85,6 +87,7 @@ def test_a_program_runs_in_the_folder_of_its_submitter_and_knows_its_job(
     assert not environment.keys() & {"PMI_RANK", "PENSTOCK_POOL", "PYTHONSAFEPATH"}
 
 
+@pytest.mark.slow
 def test_of_a_long_output_the_beginning_and_the_end_are_kept(broker: Broker, tested: Client) -> None:
     stdout = run(broker, tested, "sh", "-c", "echo first; head -c 1000000 /dev/zero; echo; echo last")["stdout"]
     assert stdout.startswith("first\n")
@@ -116,6 +119,7 @@ def test_another_exit_code_than_0_fails_the_job(
     assert tested.job("commands/0").describe().failures == 1
 
 
+@pytest.mark.slow
 def test_a_program_beyond_its_time_limit_fails_with_what_it_printed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -137,6 +141,7 @@ def test_a_program_beyond_its_time_limit_fails_with_what_it_printed(
     assert not any(map(started_ticks, started_in(tmp_path)))
 
 
+@pytest.mark.slow
 def test_a_command_is_only_tried_again_if_it_may_fail_more_than_once(broker: Broker, tested: Client) -> None:
     tested.submit_command(["false"])
     assert broker.run_tasks(QUEUE, allow_commands=True, until_empty=True) == Ran(failed=1)
@@ -163,6 +168,7 @@ def test_what_the_machine_of_the_pool_does_not_have_is_a_final_failure(
         job.result(LIMIT_S)
 
 
+@pytest.mark.slow
 def test_a_script_without_an_interpreter_says_what_is_missing(broker: Broker, tested: Client, tmp_path: Path) -> None:
     (tmp_path / "script").write_text("echo hi\n")
     (tmp_path / "script").chmod(0o755)
@@ -170,6 +176,7 @@ def test_a_script_without_an_interpreter_says_what_is_missing(broker: Broker, te
         run(broker, tested, "./script", cwd=str(tmp_path))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("text", ["#!/bin/sh\r\necho hi\r\n", "\ufeff#!/bin/sh\necho hi\n"])
 def test_a_script_from_windows_is_refused_with_a_remedy(
     broker: Broker, tested: Client, tmp_path: Path, text: str
@@ -184,6 +191,7 @@ def test_a_script_from_windows_is_refused_with_a_remedy(
     assert run(broker, tested, "./script", cwd=str(tmp_path))["stdout"] == "hi\n"
 
 
+@pytest.mark.slow
 def test_too_many_bytes_of_arguments_are_a_final_failure(broker: Broker, tested: Client) -> None:
     job = tested.submit_command(["echo", *["x" * 100_000] * 100], max_failures=5)
     assert broker.run_tasks(QUEUE, allow_commands=True, until_empty=True) == Ran(failed=1)
@@ -228,6 +236,7 @@ def test_a_pool_that_allows_no_commands_says_how_to_allow_them(broker: Broker, t
         job.result(LIMIT_S)
 
 
+@pytest.mark.slow
 def test_a_coroutine_submits_commands_too(broker: Broker, tested: Client) -> None:
     async def submit() -> None:
         async with penstock.connect_async(broker.endpoints) as client:
@@ -239,6 +248,7 @@ def test_a_coroutine_submits_commands_too(broker: Broker, tested: Client) -> Non
     asyncio.run(submit())
 
 
+@pytest.mark.slow
 def test_a_cancelled_program_may_save_its_work(broker: Broker, tested: Client, tmp_path: Path) -> None:
     script = f"trap 'echo saved > {tmp_path}/work; exit 0' TERM; echo started; while :; do sleep 0.01; done"
     job = tested.submit_command(["sh", "-c", script])
@@ -270,6 +280,7 @@ def started_in(folder: Path) -> list[int]:
     return found
 
 
+@pytest.mark.slow
 def test_nothing_of_a_program_outlives_the_process_that_ran_it(tmp_path: Path) -> None:
     command = [sys.executable, "-c", RUNNER, program_runner.__file__, "/bin/sh", "sh", "-c", ESCAPES]
     with subprocess.Popen(command, cwd=tmp_path) as parent:
@@ -278,6 +289,7 @@ def test_nothing_of_a_program_outlives_the_process_that_ran_it(tmp_path: Path) -
     wait_until(lambda: not any(map(started_ticks, pids)), "the end of all processes")
 
 
+@pytest.mark.slow
 def test_what_a_program_leaves_behind_ends_with_it(broker: Broker, tested: Client, tmp_path: Path) -> None:
     script = ESCAPES.replace("wait", "while [ $(wc -l < pids) -lt 3 ]; do sleep 0.01; done")
     assert run(broker, tested, "sh", "-c", script, cwd=tmp_path)["exit_code"] == 0

@@ -121,6 +121,7 @@ def test_one_that_exits_in_an_asyncio_task_of_its_own_fails_alone(tmp_path: Path
     assert supervisor.ended == {0: "SystemExit", 1: 1}
 
 
+@pytest.mark.slow
 def test_a_cancelled_coroutine_cleans_up_and_one_that_has_not_begun_never_does(tmp_path: Path) -> None:
     begun, cleaned_up = threading.Event(), []
 

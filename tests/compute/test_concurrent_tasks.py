@@ -20,6 +20,7 @@ def begin(start: Start) -> Start:
     return partial(start, tasks="waiting_tasks")
 
 
+@pytest.mark.long
 def test_each_process_runs_as_many_coroutines_as_the_task_allows(begin: Start) -> None:
     run = begin(FETCHES).finish()
     assert {how for how, _ in run.outcomes.values()} == {"done"}
@@ -41,6 +42,7 @@ def test_the_state_of_the_pool_has_one_line_for_all_jobs_of_a_rank(begin: Start)
     assert (call["offset"], call["task"], call["progress"]) == (0, "polls", 0.5)
 
 
+@pytest.mark.long
 def test_ordinary_jobs_take_their_turn_between_them(begin: Start) -> None:
     jobs = [*FETCHES[:60], ("add", {"a": 1, "b": 2}), *FETCHES[:60], ("add", {"a": 3, "b": 4})]
     run = begin(jobs, ranks=1).finish()
@@ -66,6 +68,7 @@ def test_a_coroutine_beyond_its_time_limit_fails_alone_with_the_place_where_it_w
     assert {how for how, _ in run.outcomes.values()} == {"done"}
 
 
+@pytest.mark.long
 def test_a_thread_beyond_its_time_limit_costs_its_process_but_no_other_job(begin: Start) -> None:
     run = begin([("hang", {"seconds": 60}), *[("hang", {"seconds": 0.2}, LIMIT_S)] * 30], ranks=1).finish()
     how, error = run.outcomes.pop(0)
@@ -74,6 +77,7 @@ def test_a_thread_beyond_its_time_limit_costs_its_process_but_no_other_job(begin
     assert {how for how, _ in run.outcomes.values()} == {"done"}
 
 
+@pytest.mark.long
 def test_a_job_that_holds_up_the_event_loop_is_found_and_fails(begin: Start) -> None:
     run = begin([*[("blocks", {"seconds": 0})] * 3, ("blocks", {"seconds": 60})], ranks=1).finish()
     how, error = run.outcomes.pop(3)
@@ -90,6 +94,7 @@ def test_a_cancelled_coroutine_ends_at_once(begin: Start) -> None:
     assert run.supervisor._dispatcher.running == 2
 
 
+@pytest.mark.long
 def test_a_cancelled_thread_is_killed_when_its_grace_is_over(begin: Start) -> None:
     run = begin([("meet", {})] * 7, ranks=1, cancel_grace_s=0.1)
     run.until(lambda: len(run.source.reports) == 7, "all jobs to begin")
@@ -98,6 +103,7 @@ def test_a_cancelled_thread_is_killed_when_its_grace_is_over(begin: Start) -> No
     run.until(lambda: run.counters.cancelled == 7, "the end of the cancelled jobs")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("ranks", [1, 2])
 def test_of_all_jobs_that_ran_in_a_process_only_the_one_that_ended_it_fails(begin: Start, ranks: int) -> None:
     culprit = ("fetch", {"seconds": 0, "exit_code": 7}, LIMIT_S)

@@ -130,6 +130,7 @@ def broker() -> Iterator[Broker]:
         yield broker
 
 
+@pytest.mark.slow
 def test_an_interrupted_job_goes_on_with_what_it_has_saved(broker: Broker) -> None:
     job = saves.submit(broker.connect(), steps=2)
     for _ in range(5):  # more often than a job may be interrupted that saves nothing
@@ -176,6 +177,7 @@ class EndsWhenReady:
         return False
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("trap", "outcome"),
     [("trap 'echo saved; exit 0' TERM", ""), ("", "was ended by SIGTERM"), ("trap 'exit 7' TERM", "with exit code 7")],
@@ -225,6 +227,7 @@ def test_a_pool_ends_with_its_allocation_and_the_next_one_finishes_its_jobs(
     assert jobs[3].result(WAIT_S)["exit_code"] == 0
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.mpi
 def test_no_job_is_to_blame_if_all_processes_of_an_allocation_are_ended(

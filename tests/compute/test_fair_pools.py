@@ -55,6 +55,7 @@ def test_a_job_behind_a_large_backlog_starts_on_the_next_free_rank(tmp_path: Pat
         assert overtaking(client, start_backlog(client)) <= RANKS
 
 
+@pytest.mark.long
 def test_a_job_behind_a_large_backlog_is_next_after_a_failover(tmp_path: Path) -> None:
     with PrivateCluster() as cluster, fair_pool(cluster.endpoints, tmp_path) as client:
         backlog = start_backlog(client)

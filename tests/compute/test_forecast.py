@@ -30,6 +30,7 @@ def by_polyfit(values: np.ndarray[Any, Any], window: int, horizon: int) -> float
     return float(start + slope * (window - 1 + horizon))
 
 
+@pytest.mark.slow
 @given(st.data())
 def test_a_line_is_that_of_polyfit(data: st.DataObject) -> None:
     scale = data.draw(st.sampled_from([1.0, 1e4, 1e-6]))

@@ -30,6 +30,7 @@ def here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["queue", "code", "test", "time"])  # the last one has no file
 def test_a_file_with_the_name_of_a_module_of_python_is_to_be_renamed(here: Path, name: str) -> None:
     (here / f"{name}.py").write_text(TASK.format(queue="squares"))

@@ -93,6 +93,7 @@ def test_what_waits_behind_a_long_job_goes_back_to_the_queue(stage: Stage) -> No
     assert stage.prefetcher.limit == JOBS + 1
 
 
+@pytest.mark.slow
 def test_what_waits_behind_a_long_job_goes_to_a_free_rank_first(tmp_path: Path) -> None:
     stage = Stage(tmp_path, ranks=2)
     (first,) = [frame for frame in stage.workers.sent if frame.rank == 0][:1]

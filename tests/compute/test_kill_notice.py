@@ -35,6 +35,7 @@ def kinds(*in_ci):
     return [pytest.param(each, marks=slow if each in in_ci else pytest.mark.long) for each in KINDS]
 
 
+@pytest.mark.long_except("plain")
 @pytest.mark.parametrize("task", kinds("plain", "swallows", "batch", "blocking"))
 def test_a_task_cleans_up_at_its_time_limit_and_still_fails(start, tmp_path, task):
     run = start([(task, {"at": str(tmp_path)}, 0.7)], ranks=1, **TOLD).finish()
@@ -43,6 +44,7 @@ def test_a_task_cleans_up_at_its_time_limit_and_still_fails(start, tmp_path, tas
     assert task == "coroutine" or task == "prints" or f"in {task}" in error["traceback"]
 
 
+@pytest.mark.long_except("grace-coroutine")
 @pytest.mark.parametrize("task", kinds("coroutine", "thread"))
 @pytest.mark.parametrize("why", ["grace", "second signal", "cancelled"])
 def test_a_task_cleans_up_before_a_kill_that_is_no_failure(start, tmp_path, task, why):
@@ -58,6 +60,7 @@ def test_a_task_cleans_up_before_a_kill_that_is_no_failure(start, tmp_path, task
     assert run.source.released == ([] if why == "cancelled" else [0])
 
 
+@pytest.mark.long
 @slow
 def test_the_neighbour_of_a_stuck_thread_cleans_up_and_runs_again(start, tmp_path):
     at = {"at": str(tmp_path)}
@@ -65,6 +68,7 @@ def test_the_neighbour_of_a_stuck_thread_cleans_up_and_runs_again(start, tmp_pat
     assert (run.outcomes[0], run.outcomes[1][1]["type"], notes(tmp_path)) == (("done", None), "Timeout", BOTH_CLEANED)
 
 
+@pytest.mark.long
 @slow
 def test_a_job_that_has_just_returned_keeps_its_result_and_the_next_job_is_left_alone(start):
     run = start([("just_in_time", {}, 1.5), ("gets_a_late_signal", {})], ranks=1, **TOLD).finish()
@@ -91,6 +95,7 @@ def test_a_command_may_finish_in_the_grace_period(start, tmp_path):
     assert run.stop().outcomes[0][0] == "done"
 
 
+@pytest.mark.long
 @slow
 @mpi
 @pytest.mark.parametrize(("task", "hosts"), [("collective", "localhost"), ("shares", "")])
@@ -102,6 +107,7 @@ def test_all_ranks_clean_up(start, tmp_path, task, hosts, limit_s):
     assert (errors, notes(tmp_path)) == ([("Timeout", 2)] if limit_s else [], BOTH_CLEANED)
 
 
+@pytest.mark.long
 @slow
 @mpi
 def test_the_other_ranks_of_a_failed_job_clean_up(start, tmp_path):
@@ -109,6 +115,7 @@ def test_the_other_ranks_of_a_failed_job_clean_up(start, tmp_path):
     assert (run.outcomes[0][1]["type"], notes(tmp_path)) == ("KeyError", CLEANED)
 
 
+@pytest.mark.long
 @slow
 @mpi
 def test_ranks_with_watchers_learn_of_a_stop(start, tmp_path):
@@ -117,6 +124,7 @@ def test_ranks_with_watchers_learn_of_a_stop(start, tmp_path):
     assert run.stop().outcomes[0] == ("done", [pytest.approx(90, abs=15)] * 2)
 
 
+@pytest.mark.long
 @slow
 @mpi
 def test_a_stopping_pool_does_not_release_a_job_that_has_returned(start, tmp_path):
@@ -153,6 +161,7 @@ def test_a_job_that_saves_for_an_estimated_end_waits_for_that_end(tmp_path):
     assert stage.source.limits[1] == math.inf
 
 
+@pytest.mark.long
 @slow
 def test_a_private_pool_sets_ending_and_keeps_taking_calls(monkeypatch):
     monkeypatch.setenv("PENSTOCK_ENDS", str(int(time.time()) + 55))
@@ -185,6 +194,7 @@ with penstock.Executor.local("study", max_workers=1) as executor:
 """
 
 
+@pytest.mark.long
 @slow
 @pytest.mark.parametrize("whom", [family, lambda pid: [pid]], ids=["all processes", "the program"])
 def test_the_call_of_a_study_saves_and_cleans_up_after_sigterm(tmp_path, whom):
@@ -201,6 +211,7 @@ def test_the_call_of_a_study_saves_and_cleans_up_after_sigterm(tmp_path, whom):
     assert notes(tmp_path) >= CLEANED
 
 
+@pytest.mark.long
 @slow
 @pytest.mark.parametrize(("limit_s", "how"), [(0.5, "failed"), (1.6, "done")], ids=["limit first", "kill first"])
 def test_a_coroutine_is_cancelled_once_by_its_limit_and_a_stuck_thread(start, tmp_path, limit_s, how):
@@ -209,6 +220,7 @@ def test_a_coroutine_is_cancelled_once_by_its_limit_and_a_stuck_thread(start, tm
     assert (run.outcomes[0][1]["type"], run.outcomes[1][0], notes(tmp_path)) == ("Timeout", how, BOTH_CLEANED)
 
 
+@pytest.mark.long
 @slow
 def test_a_thread_saves_at_its_time_limit(client, spawn):
     client.create_queue("threads")

@@ -59,6 +59,7 @@ def age(stage: Stage, seconds: float) -> None:
     stage.turn()
 
 
+@pytest.mark.slow
 @given(st.integers(0, 100), st.integers(1, 300), st.integers(1, 40))
 def test_the_shares_have_every_job_once_and_differ_by_one_at_most(first: int, size: int, ranks: int) -> None:
     every = [share_of(first, size, index, ranks) for index in range(ranks)]
@@ -66,6 +67,7 @@ def test_the_shares_have_every_job_once_and_differ_by_one_at_most(first: int, si
     assert len(every[0]) == max(map(len, every)) <= min(map(len, every)) + 1
 
 
+@pytest.mark.slow
 @given(st.integers(1, 50))
 def test_gathered_results_may_be_cut_anywhere(step: int) -> None:
     fault = Fault(1, ERROR)

@@ -56,7 +56,7 @@ def test_jobs_are_computed_by_the_mpi_processes_and_each_keeps_its_own_outcome(s
     assert run.state.restarts == 0
 
 
-@pytest.mark.long_except("alone-")
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("task", "how", "kind", "words"),
     [
@@ -76,11 +76,13 @@ def test_a_poison_job_among_5000_is_the_only_one_that_fails(
     assert run.errors == [""]
 
 
+@pytest.mark.long
 def test_the_culprit_is_found_among_batches_that_ran_side_by_side(start: Any) -> None:
     run = start(numbered("pairs", 4, {3: {"how": "crash"}}), tasks=TASKS, ranks=4).finish()
     assert [(n, error["type"]) for n, error in failed(run).items()] == [(3, "WorkerDied")]
 
 
+@pytest.mark.long
 def test_a_job_that_hangs_past_the_time_limit_is_the_only_one_that_fails(start: Any) -> None:
     run = start(numbered("alone", 4, {3: {"how": "hang"}}, 2.0), tasks=TASKS).finish()
     ((number, error),) = failed(run).items()
@@ -89,6 +91,7 @@ def test_a_job_that_hangs_past_the_time_limit_is_the_only_one_that_fails(start: 
     assert "Rank 1" not in error["traceback"], "it had no job and had finished"
 
 
+@pytest.mark.long
 def test_no_job_is_charged_for_a_rank_that_is_killed_in_the_middle_of_a_batch(start: Any, tmp_path: Path) -> None:
     held = {"gate": str(tmp_path / "gate"), "mark": str(tmp_path / "pid")}
     run = start(numbered("together", 1000, {1: held}), tasks=TASKS)
@@ -99,6 +102,7 @@ def test_no_job_is_charged_for_a_rank_that_is_killed_in_the_middle_of_a_batch(st
     assert run.state.restarts == 1
 
 
+@pytest.mark.long
 def test_every_rank_is_called_even_if_there_are_fewer_jobs_than_ranks(start: Any) -> None:
     run = start(numbered("together", 3), tasks=TASKS, ranks=5).finish()
     assert failed(run) == {}
@@ -107,12 +111,14 @@ def test_every_rank_is_called_even_if_there_are_fewer_jobs_than_ranks(start: Any
     ]
 
 
+@pytest.mark.long
 def test_a_task_that_cannot_handle_an_empty_share_is_told_so(start: Any) -> None:
     how, error = start(numbered("not_empty", 1), tasks=TASKS).finish().outcomes[0]
     assert (how, error["type"], error["rank"]) == ("failed", "ValueError", 1)
     assert "this rank had no jobs" in error["message"]
 
 
+@pytest.mark.long
 def test_results_of_very_different_sizes_arrive_whole(start: Any) -> None:
     sizes = [(0, 1, 1_000_000, 300, 0, 70_000, 999_999)[n % 7] for n in range(150)] + [2_000_000]
     run = start(numbered("alone", 151, {n: {"size": size} for n, size in enumerate(sizes)}), tasks=TASKS, ranks=3)
@@ -128,6 +134,7 @@ def test_32_ranks_share_the_jobs(start: Any) -> None:
     assert {value["rank"] for how, value in run.outcomes.values() if how == "done"} == {*range(32)}
 
 
+@pytest.mark.long
 def test_ranks_use_no_processor_time_while_they_are_idle_or_wait_for_another_rank(start: Any, tmp_path: Path) -> None:
     held = {"gate": str(tmp_path / "gate"), "mark": str(tmp_path / "pid")}
     run = start(numbered("alone", 1, {0: held}), tasks=TASKS)
@@ -145,6 +152,7 @@ def test_ranks_use_no_processor_time_while_they_are_idle_or_wait_for_another_ran
     assert used_s() < 0.05
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("task", ["alone", "together"])
 def test_a_cancelled_job_that_hangs_is_ended_and_its_neighbour_is_done(start: Any, task: str, tmp_path: Path) -> None:
     hangs = {"how": "hang", "mark": str(tmp_path / "pid")}
@@ -156,6 +164,7 @@ def test_a_cancelled_job_that_hangs_is_ended_and_its_neighbour_is_done(start: An
     assert len([*tmp_path.glob("pid-*")]) == 1, "the cancelled job has not begun again"
 
 
+@pytest.mark.long
 def test_a_cancelled_job_does_not_end_a_neighbour_that_still_works(start: Any, tmp_path: Path) -> None:
     held = {"gate": str(tmp_path / "gate"), "mark": str(tmp_path / "pid")}
     run = start(numbered("together", 2, {0: held, 1: held}), tasks=TASKS, cancel_grace_s=0.0)
@@ -169,6 +178,7 @@ def test_a_cancelled_job_does_not_end_a_neighbour_that_still_works(start: Any, t
     assert (failed(run.stop()), run.state.restarts) == ({}, 0)
 
 
+@pytest.mark.long
 def test_a_rank_that_returns_early_never_makes_a_later_result_wrong(spawn: Any, client: Any) -> None:
     client.create_queue("work", exist_ok=True)
     spawn(tasks=TASKS)
@@ -183,6 +193,7 @@ def test_a_rank_that_returns_early_never_makes_a_later_result_wrong(spawn: Any, 
         assert pair.results(60) == [1, 1]
 
 
+@pytest.mark.long
 def test_a_batch_that_outlasts_the_grace_of_a_stop_goes_back_without_a_failure(start: Any, tmp_path: Path) -> None:
     run = start(numbered("alone", 2, {1: {"how": "hang", "mark": str(tmp_path / "pid")}}), tasks=TASKS, grace_s=0.1)
     wait_until(lambda: [*tmp_path.glob("pid-*")], "the job to begin")
@@ -194,6 +205,7 @@ def test_an_interrupted_call_gives_its_jobs_back_without_a_failure(start: Any, t
     assert (failed(run), run.source.released) == ({}, [0, 1])
 
 
+@pytest.mark.long
 def test_jobs_behind_a_long_batch_go_back_to_the_queue(start: Any, tmp_path: Path) -> None:
     run = start(numbered("alone", 30_000, {10_000: {"gate": str(tmp_path / "gate")}}), tasks=TASKS)
 
@@ -207,6 +219,7 @@ def test_jobs_behind_a_long_batch_go_back_to_the_queue(start: Any, tmp_path: Pat
     assert failed(run.finish()) == {}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("task", ["announce_job", "announce_batch"])
 def test_a_message_that_a_failed_call_has_left_never_reaches_the_next_call(spawn: Any, client: Any, task: str) -> None:
     client.create_queue("work", exist_ok=True)
@@ -217,6 +230,7 @@ def test_a_message_that_a_failed_call_has_left_never_reaches_the_next_call(spawn
         assert client.call("work", {"n": n, "fail": False}, task=task, timeout=60) == n
 
 
+@pytest.mark.long
 def test_exceptions_that_leave_nothing_behind_start_no_new_processes(start: Any) -> None:
     run = start(numbered("alone", 80, {n: {"how": "raise"} for n in range(2, 60)}), tasks=TASKS).finish()
     assert sorted(failed(run)) == [*range(2, 60)]
@@ -224,18 +238,21 @@ def test_exceptions_that_leave_nothing_behind_start_no_new_processes(start: Any)
     assert run.errors == [""]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("launcher", [None, "{bin}/mpiexec -n 4"], ids=["own worlds", "shared world"])
 def test_batches_run_on_some_of_the_ranks(start: Any, launcher: str | None) -> None:
     run = start(numbered("pairs", 500, {250: {"how": "raise"}}), tasks=TASKS, ranks=4, launcher=launcher).finish()
     assert [*failed(run)] == [250]
 
 
+@pytest.mark.long
 def test_plain_jobs_and_batches_share_a_pool(start: Any) -> None:
     jobs = [("plain" if n % 50 < 5 else "alone", {"n": n}) for n in range(3000)]
     run = start(jobs, tasks=TASKS).finish()
     assert [value if n % 50 < 5 else value["n"] for n, (_, value) in sorted(run.outcomes.items())] == [*range(3000)]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("mpi", [True, False])
 def test_forecasts_run_with_and_without_mpi(start: Any, mpi: bool) -> None:
     jobs = [{"assets": [n]} for n in range(100)]
@@ -262,6 +279,7 @@ def test_the_examples_of_the_manual_work(client: Any, daemon: Any, tmp_path: Pat
             pool.terminate()
 
 
+@pytest.mark.long
 def test_the_daemon_knows_the_share_of_each_rank(spawn: Any, client: Any, tmp_path: Path) -> None:
     """`penstock top` and the console show what `client.pools()` returns."""
     client.create_queue("work", exist_ok=True)

@@ -138,7 +138,7 @@ def test_a_pool_that_is_ready_has_nothing_that_could_be_left(spawn: Spawn) -> No
     assert [name for name, named in files.items() if named or Path(name).exists()] == []
 
 
-@pytest.mark.long_except("supervisor")
+@pytest.mark.long
 @pytest.mark.mpi
 @pytest.mark.parametrize(
     "victim", ["rank", *(pytest.param(other, marks=pytest.mark.slow) for other in ("launcher", "supervisor"))]

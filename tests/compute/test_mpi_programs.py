@@ -60,14 +60,17 @@ def call(client, task, ranks=None, **arguments):
     return client.submit("programs", arguments, task=task, **({"ranks": ranks} if ranks else {})).result(120)
 
 
-def test_concurrent_jobs_of_mixed_sizes_give_the_answers_of_mpiexec(client, shell):
-    assert mpi.in_pool(client) == mpi.under_mpiexec(shell, MPIEXEC)
+@pytest.mark.long
+@pytest.mark.parametrize("runs", [mpi.RUNS, mpi.RUNS + mpi.SAMPLER_RUNS], ids=["plain", "UltraNest"])
+def test_concurrent_jobs_of_mixed_sizes_give_the_answers_of_mpiexec(client, shell, runs):
+    assert mpi.in_pool(client, runs) == mpi.under_mpiexec(shell, MPIEXEC, runs)
 
 
 def test_programs_that_leave_nothing_behind_run_in_the_same_processes(fresh):
     assert len({call(fresh, "run", name=name, x=1)[1] for name in [*mpi.CLEAN] * 2}) == 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", mpi.UNTIDY)
 def test_what_a_job_leaves_behind_does_not_reach_the_next_job(client, shell, name):
     ranks = mpi.UNTIDY[name]
@@ -121,6 +124,7 @@ def files_in(directory):
     return {file.name: file.read_text() for file in directory.glob("out*")}
 
 
+@pytest.mark.long_except("exit handler")
 @pytest.mark.parametrize("habit", HABITS)
 def test_a_job_ends_like_a_program(client, tmp_path, habit):
     subprocess.check_call([MPIEXEC, "-n", "2", sys.executable, "script.py"], cwd=with_script(tmp_path, HABITS[habit]))
@@ -131,6 +135,7 @@ def test_a_job_ends_like_a_program(client, tmp_path, habit):
         assert files_in(tmp_path / "a") == files_in(tmp_path / name) == expected
 
 
+@pytest.mark.long
 def test_a_thread_that_never_ends_gets_a_warning_and_does_not_fail_its_job(client, tmp_path):
     directory = with_script(tmp_path, "threading.Thread(target=threading.main_thread().join, name='beat').start()")
     job = client.submit("programs", {"directory": directory}, task="script", time_limit=4)
@@ -138,6 +143,7 @@ def test_a_thread_that_never_ends_gets_a_warning_and_does_not_fail_its_job(clien
     assert "its threads are still running (beat)" in str(job.describe().lines)
 
 
+@pytest.mark.long
 def test_windows_do_not_pile_up(fresh, tmp_path):
     def pids(line):
         return {call(fresh, "script", directory=with_script(tmp_path, line)) for _ in range(3)}
@@ -153,6 +159,7 @@ def test_nothing_runs_after_an_abort(client, tmp_path, abort):
     assert files_in(tmp_path) == {}
 
 
+@pytest.mark.long
 def test_a_batch_has_its_own_world_and_leaves_no_message_for_the_next_batch(client):
     jobs = client.submit_many("programs", [{"name": "compiled", "x": x} for x in range(20)], task="run_batch")
     assert jobs.results(120) == [3 * x + 3 for x in range(20)]
@@ -165,6 +172,7 @@ def test_a_compiled_broadcast_of_a_failed_job_does_not_reach_the_next_job(client
     assert call(client, "announce", x=7) == [7, 7]
 
 
+@pytest.mark.long
 def test_a_plain_job_has_a_world_of_one_rank_even_after_another_job_has_finalized_mpi(client):
     assert call(client, "plain", name="constants", x=7) == [[7, 0, 1, True, True]]
     jobs = client.submit_many("programs", [{"name": "own_start_and_end", "x": x} for x in range(6)], task="plain")
@@ -176,6 +184,7 @@ def test_a_message_that_a_plain_job_sends_to_itself_does_not_reach_the_next_job(
     assert jobs.results(120) == [*range(6)]
 
 
+@pytest.mark.long
 def test_a_worker_that_has_started_mpi_leaves_no_shared_memory_behind():
     code = "__import__('mpi4py.MPI') and open('/proc/self/maps').read()"
     with penstock.Executor.local(max_workers=1) as executor:
@@ -199,6 +208,7 @@ with (ProcessPoolExecutor if sys.argv[1] == "control" else penstock.Executor.loc
 """
 
 
+@pytest.mark.long
 def test_an_executor_starts_mpi_only_when_a_call_uses_it_even_under_a_launcher(home, shell):
     (home / "script.py").write_text(SCRIPT)
     expected = shell(f"{sys.executable} script.py control")
@@ -207,12 +217,14 @@ def test_an_executor_starts_mpi_only_when_a_call_uses_it_even_under_a_launcher(h
         assert shell(f"{launcher} {sys.executable} script.py penstock") == expected
 
 
+@pytest.mark.long
 def test_jobs_that_run_side_by_side_have_different_gpus(home, tmp_path):
     with pool_in(home, "--tasks=program_tasks", "--ranks=4", CUDA_VISIBLE_DEVICES="4,5,6,7") as client:
         jobs = client.submit_many("programs", [{"directory": str(tmp_path), "processes": 4}] * 2, task="meet")
         assert sorted([gpus for _, gpus in result] for result in jobs.results(120)) == [["4", "5"], ["6", "7"]]
 
 
+@pytest.mark.long
 def test_tasks_may_import_mpi_where_it_starts_only_under_a_launcher(tmp_path, capfd):
     broken = "MPIR_CVAR_CH4_NETMOD"
     options = "--tasks=mpi_tasks", "--ranks=2", f"--launcher=env -u {broken} {MPIEXEC} -n {{ranks}}"

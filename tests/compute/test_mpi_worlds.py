@@ -19,6 +19,7 @@ def values(run, key):
     return [value[key] for _, (_, value) in sorted(run.outcomes.items())]
 
 
+@pytest.mark.long
 def test_jobs_of_alternating_sizes_reuse_their_worlds(pool):
     run = pool([("2", {"how": "kept"}), ("3", {"how": "kept"})] * 10).finish()
     assert values(run, "size") == [2, 3] * 10
@@ -26,6 +27,7 @@ def test_jobs_of_alternating_sizes_reuse_their_worlds(pool):
     assert not any(map(started_ticks, values(run, "pid")))
 
 
+@pytest.mark.long
 def test_the_time_limit_of_a_job_does_not_include_the_start_of_its_world(pool):
     launcher = "sh -c 'test {ranks} = 2 && sleep 3; exec {bin}/mpiexec -n {ranks} \"$@\"' sh"
     assert values(pool([("2", {"how": "kept"}, 2.5)], launcher=launcher).finish(), "size") == [2]
@@ -41,18 +43,21 @@ def test_idle_worlds_are_limited(pool, monkeypatch):
     assert started_ticks(newer)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("launcher", [None, FIXED], ids=["own", "shared"])
 def test_each_job_can_have_a_fresh_world(pool, launcher):
     run = pool([("2", {})] * 3, jobs_per_process=1, launcher=launcher).finish()
     assert (len({*values(run, "pid")}), run.state.restarts) == (3, 0)
 
 
+@pytest.mark.long
 def test_a_world_is_replaced_before_it_runs_out_of_communicators(pool):
     run = pool([("1", {"how": "leak"})] * 10, ranks=1).finish()
     assert values(run, "size") == [1] * 10
     assert 1 < len({*values(run, "pid")}) < 5
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("script", "reason"),
     [
@@ -87,5 +92,6 @@ def test_a_rank_that_was_read_at_import_fails_smaller_jobs_in_a_shared_world(poo
     assert "world_tasks.py, line 12 uses MPI.COMM_WORLD" in run.outcomes[1][1]["message"]
 
 
+@pytest.mark.long
 def test_an_unread_message_does_not_reach_the_next_job_in_a_shared_world(pool):
     assert values(pool([("2", {"how": "unread"})] * 2, launcher=FIXED).finish(), "size") == [2, 2]

@@ -82,6 +82,7 @@ def all_gone(processes: list[psutil.Process]) -> bool:
     return True
 
 
+@pytest.mark.long
 def test_jobs_are_submitted_run_and_answered(client: Client, spawn: Spawn) -> None:
     jobs = square.submit_many(client, [{"n": n} for n in range(500)])
     collective = together.submit(client, n=3)
@@ -91,6 +92,7 @@ def test_jobs_are_submitted_run_and_answered(client: Client, spawn: Spawn) -> No
     assert str(jobs[0].describe().owner).startswith("pool work on ")
 
 
+@pytest.mark.long
 def test_pools_run_on_the_python_of_conda(client: Client, spawn: Spawn, tmp_path: Path) -> None:
     """It is built for old systems, and so it lacks functions for what only newer ones can do."""
     (tmp_path / "sitecustomize.py").write_text(
@@ -104,6 +106,7 @@ def test_pools_run_on_the_python_of_conda(client: Client, spawn: Spawn, tmp_path
     assert together.submit(client, n=3).result(timeout=WAIT_S) == [0, 3]
 
 
+@pytest.mark.long
 def test_a_task_finds_the_daemon_of_its_pool_and_the_log_has_the_time(
     client: Client, spawn: Spawn, tmp_path: Path
 ) -> None:
@@ -114,6 +117,7 @@ def test_a_task_finds_the_daemon_of_its_pool_and_the_log_has_the_time(
     assert re.search(line, (tmp_path / "pool.log").read_text(), re.MULTILINE)  # a slow import is noted before it
 
 
+@pytest.mark.long
 def test_a_rank_gets_a_new_process_after_so_many_jobs(client: Client, spawn: Spawn) -> None:
     jobs = where.submit_many(client, [{}] * 9)
     spawn(mpi=False, ranks=1, jobs_per_process=2)
@@ -122,6 +126,7 @@ def test_a_rank_gets_a_new_process_after_so_many_jobs(client: Client, spawn: Spa
     assert {job.describe().attempt for job in jobs} == {1}
 
 
+@pytest.mark.long
 def test_calls_may_wait_for_calls_in_a_full_pool(client: Client, spawn: Spawn) -> None:
     """The only rank is lent to those for which its job waits."""
     spawn(queue="functions", tasks="", allow=("allowed_module",), ranks=1, mpi=False)
@@ -130,6 +135,7 @@ def test_calls_may_wait_for_calls_in_a_full_pool(client: Client, spawn: Spawn) -
     wait_until(lambda: [pool.name for pool in client.pools()] == ["functions"], "the lent rank is taken back")
 
 
+@pytest.mark.long
 def test_a_task_knows_its_job(client: Client, spawn: Spawn) -> None:
     spawn()
     job = who.options(key="k", headers={"a": 1}).submit(client)
@@ -141,6 +147,7 @@ def test_a_task_knows_its_job(client: Client, spawn: Spawn) -> None:
     assert everywhere.result(timeout=WAIT_S) == [everywhere.id] * 2
 
 
+@pytest.mark.long
 def test_a_gather_task_is_given_what_its_parents_returned(client: Client, spawn: Spawn) -> None:
     parts = square.submit_many(client, [{"n": n} for n in range(20)], gather=(total, {}))
     spawn(mpi=False)
@@ -148,6 +155,7 @@ def test_a_gather_task_is_given_what_its_parents_returned(client: Client, spawn:
     assert parts.gather.result(timeout=WAIT_S) == sum(n * n for n in range(20))
 
 
+@pytest.mark.long
 def test_a_job_may_have_a_time_limit_of_its_own(client: Client, spawn: Spawn) -> None:
     spawn(mpi=False)
     slow = nap.options(time_limit="200ms").submit(client, seconds=60)
@@ -156,6 +164,7 @@ def test_a_job_may_have_a_time_limit_of_its_own(client: Client, spawn: Spawn) ->
     assert good.result(timeout=WAIT_S) == 0.01
 
 
+@pytest.mark.long
 def test_a_failed_job_is_tried_again_and_dies_with_traceback_and_rank(client: Client, spawn: Spawn) -> None:
     spawn(mpi=False)
     job = fail.submit(client, message="never")
@@ -165,6 +174,7 @@ def test_a_failed_job_is_tried_again_and_dies_with_traceback_and_rank(client: Cl
     assert job.status() == "dead"
 
 
+@pytest.mark.long
 def test_killers_among_good_jobs_die_alone(client: Client, spawn: Spawn, eventually: Eventually) -> None:
     good = square.submit_many(client, [{"n": n} for n in range(100)])
     bad = [die.submit(client, how=how) for how in ("exit", "kill")]
@@ -177,6 +187,7 @@ def test_killers_among_good_jobs_die_alone(client: Client, spawn: Spawn, eventua
     eventually(lambda: (state := pool.state()) is not None and state.restarts == failures, "the restarts to be counted")
 
 
+@pytest.mark.long
 def test_a_job_that_always_ends_the_mpi_ranks_runs_as_often_as_it_may_fail(client: Client, spawn: Spawn) -> None:
     poison = one_dies.options(max_failures=1).submit(client, rank=1)
     good = square.submit_many(client, [{"n": n} for n in range(100)])
@@ -210,6 +221,7 @@ def test_a_pool_works_on_all_queues_of_its_tasks(client: Client, spawn: Spawn) -
     assert [job.result(timeout=WAIT_S) for job in jobs] == [job.id for job in jobs]
 
 
+@pytest.mark.long
 def test_jobs_get_what_they_need(client: Client, spawn: Spawn) -> None:
     """There is no GPU here: what counts is which ones the tasks would see."""
     client.create_queue("needing")
@@ -236,6 +248,7 @@ def test_a_cancelled_job_takes_no_results_of_others_with_it(
     assert [job.result(timeout=WAIT_S) for job in jobs[:3] + jobs[4:]] == ["released"] * 7
 
 
+@pytest.mark.long
 def test_jobs_that_take_a_while_are_shown_as_running(client: Client, spawn: Spawn, eventually: Eventually) -> None:
     spawn()
     for task in (nap, pair):
@@ -244,6 +257,7 @@ def test_jobs_that_take_a_while_are_shown_as_running(client: Client, spawn: Spaw
         job.cancel()
 
 
+@pytest.mark.long
 def test_many_jobs_run_at_once_and_each_can_be_cancelled(client: Client, spawn: Spawn, eventually: Eventually) -> None:
     spawn(tasks="waiting_tasks", ranks=1)
     endless = polls.submit(client)
@@ -255,6 +269,7 @@ def test_many_jobs_run_at_once_and_each_can_be_cancelled(client: Client, spawn: 
         endless.result(timeout=WAIT_S)
 
 
+@pytest.mark.long
 def test_a_lease_is_renewed_while_a_job_runs(client: Client, spawn: Spawn) -> None:
     spawn(mpi=False, lease=timedelta(milliseconds=600))
     job = nap.submit(client, seconds=2.0)
@@ -262,6 +277,7 @@ def test_a_lease_is_renewed_while_a_job_runs(client: Client, spawn: Spawn) -> No
     assert job.describe().failures == 0
 
 
+@pytest.mark.long
 def test_a_clean_stop_gives_back_what_has_not_begun(
     client: Client, spawn: Spawn, tmp_path: Path, eventually: Eventually
 ) -> None:
@@ -284,7 +300,7 @@ def test_a_clean_stop_gives_back_what_has_not_begun(
     assert "queued" in statuses
 
 
-@pytest.mark.long_except("supervisor", "launcher", "rank")
+@pytest.mark.long
 @pytest.mark.parametrize("victim", ["supervisor", "launcher", "rank", "worker"])
 def test_kill_9_of_any_process_leaves_no_orphan_and_loses_no_job(
     client: Client, spawn: Spawn, victim: str, eventually: Eventually
@@ -314,6 +330,7 @@ def test_kill_9_of_any_process_leaves_no_orphan_and_loses_no_job(
     eventually(lambda: all_gone(before), "the whole family to end")
 
 
+@pytest.mark.long
 def test_a_pool_dies_with_the_thread_that_is_bound_to_it(daemon: Any, tmp_path: Path, eventually: Eventually) -> None:
     code = (
         "import sys; from pathlib import Path; from penstock.compute.pool.config import PoolConfig\n"
@@ -331,6 +348,7 @@ def test_a_pool_dies_with_the_thread_that_is_bound_to_it(daemon: Any, tmp_path: 
     assert pool_status(tmp_path) == []
 
 
+@pytest.mark.long
 def test_an_idle_pool_uses_no_cpu_time(spawn: Spawn) -> None:
     """CPU time, not wall time: others on the machine make it no larger. A rank that spins uses 3 s of these 3 s."""
     processes = family(spawn().wait_ready())
@@ -344,6 +362,7 @@ def busy_s(processes: list[psutil.Process]) -> float:
     return sum(int((path / "schedstat").read_text().split()[0]) for path in threads) / 1e9
 
 
+@pytest.mark.long_except("config0-cannot be imported")
 @pytest.mark.parametrize(
     ("config", "expected"),
     [

@@ -70,6 +70,7 @@ def test_a_pool_that_was_given_all_endpoints_works_on_when_the_primary_dies(
         assert stop(pool) == 0
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("cluster", [f'[compute]\nranks = 1\ntasks = ["{TASKS}"]\n'], indirect=True)
 def test_pools_that_serve_starts_know_all_nodes_and_work_on_when_the_primary_dies(
     cluster: PrivateCluster, folder: Path

@@ -45,6 +45,7 @@ def state_of(pool: PoolProcess) -> PoolState:
     return state
 
 
+@pytest.mark.long
 def test_progress_and_log_are_seen_while_a_job_runs_and_after(
     client: Client, spawn: Spawn, tmp_path: Path, eventually: Eventually
 ) -> None:
@@ -75,6 +76,7 @@ def test_the_last_report_arrives_before_the_result(client: Client, spawn: Spawn)
     assert [len(job.describe().lines) for job in jobs[:4]] == [200, 200, 200, 1]
 
 
+@pytest.mark.long
 def test_a_running_job_sees_its_cancellation_at_once(
     client: Client, spawn: Spawn, tmp_path: Path, eventually: Eventually
 ) -> None:
@@ -94,6 +96,7 @@ def test_a_running_job_sees_its_cancellation_at_once(
     assert untouched(list(others))
 
 
+@pytest.mark.long
 def test_a_job_that_ignores_its_cancellation_is_killed_and_no_other_is_charged(
     client: Client, spawn: Spawn, tmp_path: Path, eventually: Eventually
 ) -> None:

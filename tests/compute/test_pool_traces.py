@@ -74,6 +74,7 @@ def submit(client: Client, task: str, sender: str = SENDER, **options: Any) -> J
     return client.submit("traced", {}, task=task, headers={"traceparent": f"00-{TRACE}-{sender}-01"}, **options)
 
 
+@pytest.mark.long
 def test_the_spans_of_a_pool(
     client: Client, spawn: Callable[..., PoolProcess], tracing: dict[str, str], tmp_path: Path
 ) -> None:

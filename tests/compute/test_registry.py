@@ -110,6 +110,7 @@ def test_a_name_that_two_pools_have_is_refused(tmp_path: Path, sleeper: subproce
     stop_pool(sleeper.pid, tmp_path)
 
 
+@pytest.mark.slow
 def test_a_pool_that_does_not_end_is_a_timeout(tmp_path: Path) -> None:
     code = "import signal, time; signal.signal(15, signal.SIG_IGN); print(flush=True); time.sleep(60)"
     with subprocess.Popen([sys.executable, "-c", code], stdout=subprocess.PIPE) as deaf:

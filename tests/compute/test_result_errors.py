@@ -20,6 +20,7 @@ class Order:
         return super().__getattribute__(name)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("value", [object, lambda: Order(1), lambda: "\ud800"])
 @pytest.mark.parametrize("kind", ["plain", "async", "concurrent", "collective", "batch", "shares", "no list"])
 def test_the_function_runs_once(kind, value):

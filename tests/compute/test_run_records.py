@@ -123,6 +123,7 @@ def run_of(site: Site, task: str, **arguments: Any) -> tuple[penstock.Job, penst
     return job, run
 
 
+@pytest.mark.long
 def test_a_record_agrees_with_what_the_job_measures_itself(site: Site) -> None:
     job, run = run_of(site, "hog", how="self")
     seconds, peak = job.result()
@@ -137,6 +138,7 @@ def test_a_record_agrees_with_what_the_job_measures_itself(site: Site) -> None:
     assert site.cli("job", "list", "work", "--task", "hog", "--sort", "memory").count("(over)") >= 1
 
 
+@pytest.mark.long
 def test_children_commands_and_crashed_jobs_are_measured(site: Site) -> None:
     assert 200e6 < (run_of(site, "hog", how="child")[1].memory_bytes or 0) < 330e6
     crashed = run_of(site, "crash")[1]
@@ -164,6 +166,7 @@ def test_a_failed_batch_call_does_not_count_for_the_next_call(site: Site) -> Non
     assert max(run.seconds for job in jobs for run in job.describe().runs) < 2
 
 
+@pytest.mark.long
 def test_a_study_has_statistics_a_timeline_and_a_notice(site: Site) -> None:
     assert "no destination 'you'" in site.cli("job", "submit", "tiny", "--array", "0-1", "--notify", "you", code=3)
     id = site.cli("job", "submit", "tiny", "--array", "0-499", "--notify", "me").strip()
@@ -211,6 +214,7 @@ def test_a_killed_pool_and_its_attempt_stay_on_record(site: Site) -> None:
     wait_until(lambda: not any(map(family, processes)), "the end of the pool's processes", 120)
 
 
+@pytest.mark.long
 def test_a_narrow_job_between_wide_jobs_is_not_leased_again_and_again(site: Site) -> None:
     site.client.create_queue("mixed")
     pool = site.pool("--allow-commands", "--queue", "mixed", "--ranks", "4", "--memory", "4GiB")

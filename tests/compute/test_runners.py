@@ -36,11 +36,13 @@ def test_commands_share_the_runner_and_nothing_else(runners, tmp_path):
     assert (second, ended) == ([first[0], "/", "x", "0022", "0", "1", "2", "3"], (0, 0))
 
 
+@pytest.mark.slow
 def test_what_a_command_leaves_behind_is_killed_before_the_next_one(runners):
     (pid,), ended = run(runners, "setsid sleep 99 & echo $!; exit 3", env={"PATH": os.defpath})
     assert (ended, started_ticks(int(pid))) == ((3, 0), None)
 
 
+@pytest.mark.slow
 def test_a_runner_survives_bad_commands_and_is_replaced_when_it_dies(runners):
     assert run(runners, "x" * 3_000_000)[1] == (program_runner.CANNOT_START, errno.E2BIG)
     assert run(runners, "kill -9 $PPID")[1] == (-signal.SIGKILL, 0)

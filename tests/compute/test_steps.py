@@ -83,6 +83,7 @@ def test_a_step_runs_once_and_each_attempt_gets_its_result(broker: Broker) -> No
         broker.connect().job("work/1").saved("charge")
 
 
+@pytest.mark.slow
 def test_steps_outlive_the_primary(broker: Broker) -> None:
     job = order.submit(broker.connect(), amount=5, failures=1)
     assert broker.run_tasks("work", order, limit=1) == Ran(failed=1)
@@ -91,6 +92,7 @@ def test_steps_outlive_the_primary(broker: Broker) -> None:
     assert (job.result(WAIT_S)[0], calls) == (("paid", 6), ["work/0/charge", "mail"])
 
 
+@pytest.mark.slow
 def test_a_retried_job_goes_on_and_a_fresh_one_begins_anew(broker: Broker) -> None:
     first = order.submit(broker.connect(), amount=5, failures=2)
     assert broker.run_tasks("work", order) == Ran(failed=2)

@@ -36,6 +36,7 @@ def stack_is_in(error: dict[str, Any], function: str) -> bool:
     )
 
 
+@pytest.mark.long
 def test_jobs_are_spread_over_two_ranks(start: Start) -> None:
     run = start([*SQUARES, *[("where", {"seconds": 0.02})] * 20]).finish()
     assert squares_are_done(run.outcomes, 0)
@@ -45,6 +46,7 @@ def test_jobs_are_spread_over_two_ranks(start: Start) -> None:
     assert run.errors == [""]
 
 
+@pytest.mark.long
 def test_one_rank_is_enough(start: Start) -> None:
     jobs = [("forecast", {"assets": [place % 100]}) for place in range(300)]
     run = start(jobs, ranks=1, queue="forecast", tasks="penstock.compute.forecast").finish()
@@ -66,12 +68,14 @@ def test_worker_processes_run_functions_of_allowed_modules(start: Start) -> None
     assert run.outcomes[1][0] == "rejected"
 
 
+@pytest.mark.long
 def test_worker_processes_run_coroutines_until_their_time_is_over(start: Start) -> None:
     run = start([("later", {"seconds": 0}), ("later", {"seconds": 60}), ("later", {"seconds": 0.01})]).finish()
     assert [run.outcomes[place] for place in (0, 2)] == [("done", "work/0"), ("done", "work/2")]
     assert run.outcomes[1][1]["type"] == "Timeout"
 
 
+@pytest.mark.long
 def test_an_exception_fails_its_job_with_traceback_and_rank(start: Start) -> None:
     run = start([*SQUARES, ("fail", {"message": "not today"})]).finish()
     how, error = run.outcomes[300]
@@ -82,6 +86,7 @@ def test_an_exception_fails_its_job_with_traceback_and_rank(start: Start) -> Non
     assert squares_are_done(run.outcomes, 0)
 
 
+@pytest.mark.long
 def test_leaving_the_interpreter_fails_its_job_only(start: Start) -> None:
     run = start([("leave", {"status": 3}), *SQUARES]).finish()
     assert run.outcomes[0][0] == "failed"
@@ -96,6 +101,7 @@ def test_what_jobs_print_at_once_comes_out_in_whole_lines(start: Start, capsys: 
     assert all(re.fullmatch(r"\d+ (prints|complains of) line \d+\.", line) for line in lines)
 
 
+@pytest.mark.long
 def test_the_last_line_that_was_printed_comes_out_without_its_end(
     start: Start, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -103,7 +109,7 @@ def test_the_last_line_that_was_printed_comes_out_without_its_end(
     assert "no more to say\n" in capsys.readouterr().err
 
 
-@pytest.mark.long_except("long_together")
+@pytest.mark.long
 @pytest.mark.parametrize("task", ["long", "long_ones", "long_together"])
 def test_a_result_that_no_daemon_takes_fails_its_job_and_no_other(start: Start, task: str) -> None:
     run = start([*SQUARES, (task, {"size": 2**20}), (task, {"size": 9}), *SQUARES]).finish()
@@ -115,6 +121,7 @@ def test_a_result_that_no_daemon_takes_fails_its_job_and_no_other(start: Start, 
     assert squares_are_done(run.outcomes, 302)
 
 
+@pytest.mark.long
 def test_the_beginning_and_the_end_of_a_long_error_are_kept(start: Start) -> None:
     run = start([("shout", {"size": 2**24}), ("square", {"n": 3})]).finish()
     error = run.outcomes[0][1]
@@ -126,6 +133,7 @@ def test_the_beginning_and_the_end_of_a_long_error_are_kept(start: Start) -> Non
     assert run.outcomes[1] == ("done", 9)
 
 
+@pytest.mark.long
 def test_an_exception_without_a_readable_message_fails_its_job_only(start: Start) -> None:
     run = start([("mute", {}), ("lost_file", {}), ("square", {"n": 3})]).finish()
     how, error = run.outcomes[0]
@@ -135,6 +143,7 @@ def test_an_exception_without_a_readable_message_fails_its_job_only(start: Start
     assert run.outcomes[2] == ("done", 9)
 
 
+@pytest.mark.long
 def test_worker_processes_that_replace_crashed_ones_draw_new_random_numbers(start: Start) -> None:
     run = start([("draw", {"crash": place % 25 == 5}) for place in range(100)]).finish()
     drawn = [value for how, value in run.outcomes.values() if how == "done"]
@@ -143,7 +152,7 @@ def test_worker_processes_that_replace_crashed_ones_draw_new_random_numbers(star
         assert len(set(numbers)) == 96
 
 
-@pytest.mark.long_except("kill-")
+@pytest.mark.long
 @pytest.mark.parametrize(("how", "expected"), [("exit", "exited with status 3"), ("kill", "was killed by SIGKILL")])
 def test_a_job_that_kills_its_process_fails_alone_and_the_world_lives(start: Start, how: str, expected: str) -> None:
     run = start([*SQUARES, ("die", {"how": how}), *SQUARES]).finish()
@@ -155,6 +164,7 @@ def test_a_job_that_kills_its_process_fails_alone_and_the_world_lives(start: Sta
     assert run.state.restarts == 1  # of the worker process
 
 
+@pytest.mark.long
 def test_the_error_of_a_job_that_crashes_has_its_python_stack(start: Start) -> None:
     run = start([("die", {"how": "segfault"}), *SQUARES]).finish()
     assert "was killed by SIGSEGV" in run.outcomes[0][1]["message"]
@@ -162,6 +172,7 @@ def test_the_error_of_a_job_that_crashes_has_its_python_stack(start: Start) -> N
     assert squares_are_done(run.outcomes, 1)
 
 
+@pytest.mark.long
 def test_a_job_beyond_its_time_limit_is_killed_and_named(start: Start) -> None:
     run = start([("sleep", {"seconds": 60}), *SQUARES, ("sleep", {"seconds": 0.01}, 60.0)]).finish()
     assert run.outcomes[0][0] == "failed"
@@ -172,6 +183,7 @@ def test_a_job_beyond_its_time_limit_is_killed_and_named(start: Start) -> None:
     assert squares_are_done(run.outcomes, 1)
 
 
+@pytest.mark.long
 def test_wrong_arguments_are_rejected_for_good(start: Start) -> None:
     run = start([("square", {"n": "x"}), ("square", {}), ("nowhere", {}), ("square", {"n": 3})]).finish()
     assert [run.outcomes[place][0] for place in range(4)] == ["rejected", "rejected", "rejected", "done"]
@@ -179,18 +191,21 @@ def test_wrong_arguments_are_rejected_for_good(start: Start) -> None:
     assert "nowhere" in run.outcomes[2][1]["message"]
 
 
+@pytest.mark.long
 def test_a_batch_task_may_fail_single_jobs(start: Start) -> None:
     run = start([("halve", {"n": n}) for n in range(200)]).finish()
     assert all(run.outcomes[n] == ("done", n // 2) for n in range(0, 200, 2))
     assert all(run.outcomes[n][1]["message"] == f"{n} is odd" for n in range(1, 200, 2))
 
 
+@pytest.mark.long
 def test_only_the_culprit_of_a_batch_that_raises_fails(start: Start) -> None:
     run = start([("raises", {"n": -1 if n == 77 else n}) for n in range(200)]).finish()
     assert {n for n in range(200) if run.outcomes[n][0] != "done"} == {77}
     assert run.outcomes[77][1]["traceback"].count("Traceback") == 1
 
 
+@pytest.mark.long
 def test_a_batch_that_dies_is_run_one_by_one(start: Start) -> None:
     run = start([("halve", {"n": 2 * n, "die": n == 77}) for n in range(200)]).finish()
     assert {n for n in range(200) if run.outcomes[n][0] != "done"} == {77}
@@ -198,6 +213,7 @@ def test_a_batch_that_dies_is_run_one_by_one(start: Start) -> None:
     assert run.state.restarts == 2  # of a worker process
 
 
+@pytest.mark.long
 def test_a_collective_job_runs_on_all_ranks_and_rank_0_answers(start: Start) -> None:
     run = start([*SQUARES, ("together", {"n": 2}), ("together", {"n": 3}), *SQUARES], ranks=3).finish()
     assert run.outcomes[300] == ("done", [0, 2, 4])
@@ -206,6 +222,7 @@ def test_a_collective_job_runs_on_all_ranks_and_rank_0_answers(start: Start) -> 
     assert squares_are_done(run.outcomes, 302)
 
 
+@pytest.mark.long
 def test_a_module_of_tasks_may_import_mpi_which_starts_in_workers_too(start: Start) -> None:
     run = start([("largest", {"n": 7}), ("began", {})], tasks="mpi_tasks").finish()
     assert run.outcomes == {0: ("done", 7), 1: ("done", True)}
@@ -218,12 +235,14 @@ def test_processes_of_a_job_end_with_its_worker_process(start: Start, eventually
     eventually(lambda: started_ticks(run.outcomes[0][1]) is None, "the end of what the first job has started")
 
 
+@pytest.mark.long
 def test_a_collective_job_may_ask_for_some_ranks(start: Start) -> None:
     run = start([("pair", {})] * 5 + SQUARES, ranks=3).finish()
     assert all(run.outcomes[place] == ("done", 2) for place in range(5))
     assert squares_are_done(run.outcomes, 5)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("rank", [0, 1])
 def test_an_exception_in_one_rank_fails_a_collective_job(
     start: Start, rank: int, monkeypatch: pytest.MonkeyPatch
@@ -236,6 +255,7 @@ def test_an_exception_in_one_rank_fails_a_collective_job(
     assert run.state.restarts == 0
 
 
+@pytest.mark.long
 def test_ranks_that_wait_for_one_that_raised_are_ended_and_the_job_is_named(start: Start) -> None:
     run = start([("one_raises", {"rank": 1, "stuck": True}), ("together", {"n": 1}), *SQUARES]).finish()
     assert run.outcomes[0][0] == "failed"
@@ -248,7 +268,7 @@ def test_ranks_that_wait_for_one_that_raised_are_ended_and_the_job_is_named(star
     assert run.state.restarts == 1
 
 
-@pytest.mark.long_except("segfault")
+@pytest.mark.long
 @pytest.mark.parametrize(("how", "signal"), [("kill", "SIGKILL"), ("segfault", "SIGSEGV")])
 def test_a_collective_job_that_kills_a_rank_fails_with_rank_and_signal_and_no_other_is_charged(
     start: Start, how: str, signal: str
@@ -263,6 +283,7 @@ def test_a_collective_job_that_kills_a_rank_fails_with_rank_and_signal_and_no_ot
     assert run.state.restarts == 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("launcher", "restarts"), [(None, 1), ("{bin}/mpiexec -n 4", 2)], ids=["own", "shared"])
 def test_of_several_collective_jobs_only_the_one_that_kills_a_rank_fails(
     start: Start, tmp_path: Path, launcher: str | None, restarts: int
@@ -277,12 +298,14 @@ def test_of_several_collective_jobs_only_the_one_that_kills_a_rank_fails(
     assert run.state.restarts == restarts
 
 
+@pytest.mark.long
 def test_jobs_in_worker_processes_go_on_while_the_mpi_ranks_start_anew(start: Start) -> None:
     run = start([("nap", {"seconds": 1.0}), ("pair", {"die": True})], ranks=3).finish()
     assert run.outcomes[0] == ("done", 1.0)
     assert run.source.taken == [0, 1], "the job was not started twice"
 
 
+@pytest.mark.long
 def test_the_log_names_the_jobs_that_ran_when_the_mpi_ranks_ended(
     start: Start, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -292,6 +315,7 @@ def test_the_log_names_the_jobs_that_ran_when_the_mpi_ranks_ended(
     assert "they were running work/0 (one_dies); `penstock job show work/0` shows" in message
 
 
+@pytest.mark.long
 def test_a_collective_job_beyond_its_time_limit_ends_its_world(start: Start) -> None:
     run = start([("hang", {}), ("together", {"n": 1})]).finish()
     assert run.outcomes[0][0] == "failed"
@@ -302,7 +326,7 @@ def test_a_collective_job_beyond_its_time_limit_ends_its_world(start: Start) -> 
     assert run.outcomes[1] == ("done", [0, 1])
 
 
-@pytest.mark.long_except("all workers")
+@pytest.mark.long
 @pytest.mark.parametrize("victim", ["launcher", "rank", "worker", "all workers"])
 def test_the_pool_goes_on_after_kill_9(start: Start, victim: str) -> None:
     run = start([("nap", {"seconds": 0.02})] * 100, mpi=True)
@@ -330,6 +354,7 @@ def test_the_pool_goes_on_after_kill_9(start: Start, victim: str) -> None:
     wait_until(lambda: all(started_ticks(pid) is None for pid in pids), "the end of all processes")
 
 
+@pytest.mark.long
 def test_a_pool_grows_and_shrinks_while_it_works(start: Start, tmp_path: Path) -> None:
     began, release = tmp_path / "began", tmp_path / "release"
     first, jobs = ("held", {"began": str(began), "release": str(release)}), [("nap", {"seconds": 0.3})] * 6
@@ -347,6 +372,7 @@ def test_a_pool_grows_and_shrinks_while_it_works(start: Start, tmp_path: Path) -
     assert (run.state.failed, run.state.restarts, run.state.ranks) == (0, 0, 2)
 
 
+@pytest.mark.long
 def test_a_stop_finishes_what_runs_and_gives_back_the_rest(start: Start) -> None:
     run = start([("nap", {"seconds": 0.5})] * 20)
     run.until(lambda: run.source.taken, "the first lease")
@@ -379,6 +405,7 @@ def test_what_fails_after_a_stop_goes_back(start: Start, tmp_path: Path) -> None
     assert (run.outcomes, run.source.released, run.counters.returned) == ({}, [0], 1)
 
 
+@pytest.mark.long
 def test_a_job_finds_its_process_as_the_first_one_did(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("LC_ALL", "C.UTF-8")
     run = start([("surroundings", {}), ("disturbs", {}), ("surroundings", {}), ("nap", {"seconds": 1.2})], ranks=1)
@@ -408,6 +435,7 @@ def test_a_worker_process_goes_on_after_signals_of_a_batch_system_and_what_it_ha
     assert run.state.restarts == 0
 
 
+@pytest.mark.long
 def test_tasks_that_only_the_mpi_ranks_cannot_import_end_the_pool_with_their_last_output(
     start: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -423,6 +451,7 @@ def test_tasks_that_only_the_mpi_ranks_cannot_import_end_the_pool_with_their_las
     assert "not among MPI ranks" in run.errors[0]
 
 
+@pytest.mark.long
 def test_tasks_that_only_the_ranks_cannot_import_are_given_up_with_the_reason(
     start: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -121,6 +121,7 @@ def test_one_line_names_the_task_the_culprits_and_the_size_of_the_call(capsys: p
     ]
 
 
+@pytest.mark.slow
 def test_a_batch_that_is_too_large_succeeds_in_parts(callers: Callable[..., Caller]) -> None:
     def work(jobs: list[dict[str, Any]]) -> list[int]:
         if len(jobs) > 100:

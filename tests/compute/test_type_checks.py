@@ -38,6 +38,7 @@ def test_values_are_checked_against_annotations(annotation: Any, fits: list[Any]
     assert not any(check(value) for value in fits_not)
 
 
+@pytest.mark.slow
 @given(st.lists(st.one_of(st.integers(), st.text(), st.floats(), st.booleans(), st.none())))
 def test_a_list_of_numbers_or_names_is_told_from_all_others(values: list[Any]) -> None:
     check = check_of(list[int | str])

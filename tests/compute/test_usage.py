@@ -8,6 +8,7 @@ import subprocess
 import sys
 from dataclasses import replace
 
+import pytest
 from kit.waiting import wait_until
 
 from penstock.client.types.info import WorkerInfo
@@ -21,6 +22,7 @@ BUSY = "for _ in range(10**9): pass"  # for half a minute, if nobody ends it
 PARENT = f"import subprocess, sys; sys.stdin.read(); subprocess.run([sys.executable, '-c', {BUSY!r}])"
 
 
+@pytest.mark.slow
 def test_the_meter_counts_the_processes_that_a_process_has_started() -> None:
     meter = UsageMeter()
     with subprocess.Popen([sys.executable, "-c", PARENT], stdin=subprocess.PIPE, start_new_session=True) as process:

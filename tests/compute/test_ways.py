@@ -49,6 +49,7 @@ def test_a_process_that_dies_with_several_concurrent_jobs_charges_only_one_that_
     assert stage.source.failed == [100]
 
 
+@pytest.mark.slow
 def test_long_concurrent_jobs_are_reported_once_as_running(stage: Stage) -> None:
     fetching(stage, 3)
     time.sleep(LONG_S)

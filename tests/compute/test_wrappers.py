@@ -41,6 +41,7 @@ def results(broker):
     return run
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [*called_by_position(), *called_by_name()])
 def test_a_wrapper_gets_the_arguments_in_the_form_that_it_needs(client, results, caplog, name):
     function, control = ((called_by_position() | called_by_name())[name] for _ in range(2))

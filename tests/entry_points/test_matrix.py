@@ -65,6 +65,7 @@ def project(tmp_path_factory):
         yield desk
 
 
+@pytest.mark.long_except("submit-task.enqueue")
 @pytest.mark.slow
 @pytest.mark.parametrize(("column", "entry"), [(column, entry) for column in ENTRIES for entry in ENTRIES[column]])
 def test_each_option_of_a_task_works_or_warns_or_is_refused(project, column, entry):

@@ -58,10 +58,12 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.long
 def test_blocks_give_the_results_of_single_calls(desk):
     desk.python(SAME)
 
 
+@pytest.mark.long
 def test_each_call_of_a_block_has_its_own_seed_steps_and_state_and_survives_a_crash(desk):
     desk.python("""
         import os, penstock
@@ -96,6 +98,7 @@ def test_each_call_of_a_block_has_its_own_seed_steps_and_state_and_survives_a_cr
     """)
 
 
+@pytest.mark.long
 def test_a_study_reuses_single_calls_whatever_the_chunksize(desk):
     desk.python("""
         import penstock
@@ -112,6 +115,7 @@ def test_a_study_reuses_single_calls_whatever_the_chunksize(desk):
     """)
 
 
+@pytest.mark.long_except("None-6")
 @pytest.mark.parametrize(("release", "jobs"), [(None, 6), (FOURTH, 60)])
 def test_a_block_is_one_job_unless_a_pool_is_too_old(desk, release, jobs):
     old = {"program": tuple(unpack_release(desk.directory / "old", release).program)} if release else {}

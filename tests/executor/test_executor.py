@@ -140,6 +140,7 @@ def test_a_task_runs_in_the_pool_of_its_queue(executor: Executor, client: pensto
     assert list(client.map(square, [1.0, 2.0])) == [1.0, 4.0]
 
 
+@pytest.mark.slow
 def test_exceptions_of_python_are_raised_again_with_the_traceback(executor: Executor) -> None:
     results = executor.map(divmod, [1, 1, 1, 1], [2, 3, 0, 5])
     assert [next(results), next(results)] == [(0, 1), (0, 1)]
@@ -155,6 +156,7 @@ def test_exceptions_of_python_are_raised_again_with_the_traceback(executor: Exec
     assert key.args == (("a", 1),)
 
 
+@pytest.mark.slow
 def test_other_exceptions_are_raised_as_job_failed(broker: Broker, client: penstock.Client) -> None:
     with Pool(broker, [__name__]), Executor(client) as executor:
         error = executor.submit(raise_custom, "no luck").exception(LIMIT_S)
@@ -166,6 +168,7 @@ def test_other_exceptions_are_raised_as_job_failed(broker: Broker, client: penst
     assert (details.error or {}).keys() == {"type", "message", "traceback", "rank"}
 
 
+@pytest.mark.slow
 def test_a_call_is_tried_again_if_its_pool_was_lost_and_after_exceptions_only_on_demand(
     broker: Broker, client: penstock.Client
 ) -> None:
@@ -212,6 +215,7 @@ def test_a_queued_call_can_be_cancelled_and_a_leased_one_cannot(broker: Broker, 
     assert client.job(second.job_id).status() == "cancelled"
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_job_that_somebody_else_cancels_or_acks_ends_its_future(broker: Broker, client: penstock.Client) -> None:
     with Executor(client) as executor:
@@ -234,6 +238,7 @@ def test_a_result_that_cannot_be_read_fails_its_future_only(broker: Broker, clie
         assert good.result(LIMIT_S) == 16
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_program_is_told_why_no_pool_takes_its_calls(
     broker: Broker, client: penstock.Client, caplog: pytest.LogCaptureFixture
@@ -249,6 +254,7 @@ def test_a_program_is_told_why_no_pool_takes_its_calls(
         call.cancel()
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_on_a_new_broker_calls_wait_for_the_first_pool(broker: Broker, caplog: pytest.LogCaptureFixture) -> None:
     with Executor(broker.endpoints) as executor:
@@ -266,6 +272,7 @@ def test_on_a_new_broker_calls_wait_for_the_first_pool(broker: Broker, caplog: p
         assert call.result(LIMIT_S) == 8
 
 
+@pytest.mark.slow
 def test_futures_outlive_an_outage_that_is_longer_than_the_client_tries(
     broker: Broker, client: penstock.Client, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -280,6 +287,7 @@ def test_futures_outlive_an_outage_that_is_longer_than_the_client_tries(
             assert future.result(LIMIT_S) == 8
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_program_ends_although_its_daemon_is_gone(broker: Broker, client: penstock.Client) -> None:
     code = (
@@ -294,6 +302,7 @@ def test_a_program_ends_although_its_daemon_is_gone(broker: Broker, client: pens
         assert program.wait(LIMIT_S) == 0
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_program_that_ctrl_c_has_ended_does_not_wait_for_its_calls(broker: Broker, client: penstock.Client) -> None:
     code = (  # a shell has its programs in the background ignore SIGINT, and these tests may run there
@@ -323,6 +332,7 @@ def test_the_futures_of_a_deleted_queue_and_of_a_closed_client_fail(broker: Brok
     executor.shutdown()
 
 
+@pytest.mark.slow
 def test_shutdown_cancels_what_has_not_begun_and_waits_for_the_rest(broker: Broker, client: penstock.Client) -> None:
     executor = Executor(broker.endpoints)
     calls = [executor.submit(pow, 2, number) for number in range(20)]
@@ -383,12 +393,14 @@ def test_shutdown_cancels_calls_whose_place_in_the_queue_is_just_being_read(
         wait_until(lambda: all(each.cancelled() for each in calls), "all to be cancelled")
 
 
+@pytest.mark.slow
 def test_results_can_be_read_after_the_end_of_the_with(broker: Broker, client: penstock.Client) -> None:
     with Pool(broker, ALLOWED), Executor(broker.endpoints) as executor:
         results = executor.map(str, [2] * 50)
     assert list(results) == ["2"] * 50
 
 
+@pytest.mark.slow
 def test_a_timeout_of_map_counts_from_the_call(broker: Broker, client: penstock.Client) -> None:
     with Executor(client) as executor:
         began = time.monotonic()
@@ -398,6 +410,7 @@ def test_a_timeout_of_map_counts_from_the_call(broker: Broker, client: penstock.
         assert client.describe(FUNCTIONS_QUEUE).ready == 0  # nobody waits for them any more
 
 
+@pytest.mark.slow
 def test_after_a_fork_the_child_needs_an_executor_of_its_own(broker: Broker, client: penstock.Client) -> None:
     executor = Executor(broker.endpoints)
     waiting = executor.submit(time.sleep, 0)  # no pool runs it before the fork
@@ -444,6 +457,7 @@ def test_what_cannot_run_is_refused_at_once(client: penstock.Client) -> None:
         Executor(client, files=["no/such/*.csv"])
 
 
+@pytest.mark.slow
 def test_closures_run_if_both_sides_allow_pickles(broker: Broker, client: penstock.Client) -> None:
     offset = 3
     with Pool(broker, ["*"]), Executor(client, pickled=True) as executor:
@@ -485,6 +499,7 @@ def test_any_objects_come_back_only_if_the_program_accepts_pickles(broker: Broke
         assert type(safe.submit(lose, "").exception(LIMIT_S)) is JobFailed
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_map_of_a_client_yields_in_order_and_cancels_the_rest_after_a_failure(
     broker: Broker, client: penstock.Client
@@ -500,6 +515,7 @@ def test_map_of_a_client_yields_in_order_and_cancels_the_rest_after_a_failure(
     assert list(client.map(pow, [], [])) == []
 
 
+@pytest.mark.slow
 def test_map_of_an_asynchronous_client(broker: Broker, client: penstock.Client) -> None:
     async def run() -> list[int]:
         async with penstock.connect_async(broker.endpoints) as there:

@@ -19,6 +19,7 @@ print([each == options() for each in found])
 """
 
 
+@pytest.mark.long
 def test_the_first_worker_its_replacement_and_mpi_ranks_get_the_options(tmp_path):
     (tmp_path / "program.py").write_text(PROGRAM)
     command = [sys.executable, "-O", "-Wignore::FutureWarning", "-Xutf8", "program.py"]

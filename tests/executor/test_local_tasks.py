@@ -37,6 +37,7 @@ def test_a_batch_task_gets_one_job_or_the_list_of_a_direct_call():
         call()
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_study_follows_the_reuse_and_the_version_of_each_task(desk):
     first, second, third = (desk.python(STUDY.replace("sys.argv[1]", repr(each))).stdout.split() for each in "112")
@@ -44,6 +45,7 @@ def test_a_study_follows_the_reuse_and_the_version_of_each_task(desk):
     assert [a == b for a, b in zip(first, third, strict=True)] == [False, False, True]
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_call_runs_with_a_warning_if_the_machine_lacks_what_it_needs(desk):
     done = desk.python("""
@@ -126,6 +128,7 @@ def test_a_batch_task_takes_a_list_of_jobs_in_every_form_of_the_direct_call():
         sizes._local_call(partial(sizes, scale=3))[1]([], {"a": 1})
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_task_with_a_lock_among_its_globals_gets_the_values_of_the_script(desk):
     desk.write(

@@ -5,6 +5,7 @@ import pytest
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.long
 def test_an_abort_counts_like_an_exception(desk):
     desk.python("""
         import penstock

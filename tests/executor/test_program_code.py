@@ -31,6 +31,7 @@ with penstock.Executor(queue=QUEUE) as executor:
 """
 
 
+@pytest.mark.long
 def test_each_program_runs_its_own_version_of_a_module(desk):
     desk.write("model.py", "def rate(x): return 2 * x")
     desk.write("second/model.py", "def rate(x):\n    import lazy\n    return lazy.RATE * x")
@@ -43,6 +44,7 @@ def test_each_program_runs_its_own_version_of_a_module(desk):
     assert (done.stdout, done.stderr) == ("{30} {30}\n", "")
 
 
+@pytest.mark.long
 def test_a_pool_for_named_modules_runs_its_own_files_gets_no_source_and_warns(desk):
     desk.write("model.py", "def rate(x): return 2 * x\nclass Fit: pass\ndef fit(): return Fit()")
     desk.pool("--allow=model")
@@ -120,6 +122,7 @@ with EXECUTOR as executor:
 """
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "executor",
     [
@@ -177,10 +180,12 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.long
 def test_globals_stay_connected_to_each_other_and_to_their_files(desk):
     assert "locked uses the global LOCK" in desk.python(FORKED).stdout
 
 
+@pytest.mark.long
 def test_each_call_sees_the_globals_and_helpers_as_they_were_when_it_was_submitted(desk):
     done = desk.python("""
         import gc, weakref, penstock
@@ -209,6 +214,7 @@ def test_each_call_sees_the_globals_and_helpers_as_they_were_when_it_was_submitt
     assert done.stdout == "[1, 1, 2, 12, 3, 7] None\n"
 
 
+@pytest.mark.long
 def test_an_imported_function_is_pickled_again_once_its_name_has_another_meaning(desk):
     desk.write("rates.py", "def rate(): return 1\ndef other(): return 2")
     done = desk.python("""
@@ -224,6 +230,7 @@ def test_an_imported_function_is_pickled_again_once_its_name_has_another_meaning
     assert done.stdout == "[1, 1, 2, 1, 4, 3, 5]\n"
 
 
+@pytest.mark.long
 def test_programs_share_a_process_until_a_file_changes_that_it_has_read(desk):
     desk.write("data.py", "import os\nVALUE = open('value.txt').read()\ndef value(): return VALUE, os.getpid()")
     desk.pool("--allow=*")
@@ -236,6 +243,7 @@ def test_programs_share_a_process_until_a_file_changes_that_it_has_read(desk):
     assert (seen[0], seen[2][0]) == (seen[1], "22")
 
 
+@pytest.mark.long
 def test_a_failing_initializer_and_a_crash_fail_their_calls_only(desk):
     desk.write("project/fragile.py", "import os\nif os.environ.get('CRASH'): os._exit(3)\ndef one(): return 1")
     desk.client.create_queue(desk.queue, max_failures=1)
@@ -257,6 +265,7 @@ def test_a_failing_initializer_and_a_crash_fail_their_calls_only(desk):
     )
 
 
+@pytest.mark.long
 def test_a_large_value_travels_once_may_exceed_max_message_and_is_deleted(desk):
     with PrivateDaemon('[storage]\nmax_message = "2MiB"') as daemon:
         desk.environment["PENSTOCK_ENDPOINT"] = daemon.endpoint
@@ -335,6 +344,7 @@ def test_dask_joblib_scikit_learn_and_numba_use_the_pool_well(desk):
     """)
 
 
+@pytest.mark.long
 def test_a_call_with_bytecode_of_another_python_fails_once_and_names_both_versions(desk):
     desk.client.create_queue(desk.queue)
     desk.pool("--allow=*")
@@ -369,6 +379,7 @@ executor.submit(stay).result()
 """
 
 
+@pytest.mark.long
 def test_a_local_executor_is_private_and_leaves_nothing_after_kill_9(desk):
     with tempfile.TemporaryDirectory(dir="/tmp") as scratch:
         environment = {**os.environ, "TMPDIR": scratch}
@@ -405,6 +416,7 @@ with penstock.Executor(queue=QUEUE, pickled_results=True) as executor:
 """
 
 
+@pytest.mark.long_except("0.6.0-client")
 @pytest.mark.parametrize("old", ["client", "pool", "daemon"])
 @pytest.mark.parametrize("version", [THIRD, FOURTH, FIFTH, LAST])
 def test_programs_work_if_one_side_is_of_an_earlier_release(desk, version, old):

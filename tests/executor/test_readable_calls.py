@@ -144,6 +144,7 @@ def test_the_literals_of_a_pickle_equal_what_pickle_loads():
     assert [it for it in found if isinstance(it, int | float | str | dict | tuple)] == [7]
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_calls_on_a_shared_broker_can_be_read_and_filtered(desk):
     desk.write("model.py", "def add(x, y=0, extra=None): return x + y")
@@ -179,6 +180,7 @@ def test_a_loop_of_maps_prints_its_first_line_and_a_total(desk):
     assert printed == "penstock: abs: 0 reused, 2 to run\npenstock: abs: 0 reused, 40 run in total\n"
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_dropped_checkpoint_is_explained(desk):
     script = """

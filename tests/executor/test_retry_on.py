@@ -37,6 +37,7 @@ def wide(comm, name):
 """
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_only_the_named_exceptions_are_retried(desk):
     desk.write("app.py", APP)

@@ -48,6 +48,7 @@ def computed(desk, *arguments):
     return found
 
 
+@pytest.mark.long
 def test_only_what_changed_is_computed(desk):
     desk.write("study.py", STUDY), desk.write("helper.py", "def scale(x): return 2 * x")
     assert (len(computed(desk)), computed(desk, "5", "6", "7")) == (200, [-5, -6, -7])
@@ -71,6 +72,7 @@ def test_only_what_changed_is_computed(desk):
     assert "study is not a study directory" in desk.penstock("study", "show", "study", code=3).stderr
 
 
+@pytest.mark.long
 def test_a_study_is_used_by_one_program_and_survives_its_death(desk):
     desk.write("study.py", STUDY), desk.write("helper.py", "def scale(x): return 2 * x")
     hold, environment = desk.write("hold", ""), {**desk.environment, "TMPDIR": str(desk.daemon.folder)}
@@ -140,6 +142,7 @@ with penstock.Executor.local("study", max_workers=1, **options) as executor:
 """
 
 
+@pytest.mark.long
 def test_declared_inputs_count_and_the_values_of_variables_are_not_stored(desk):
     desk.write("data.txt", "one")
     done = desk.python(DECLARED, DECLARED="first-secret")
@@ -182,6 +185,7 @@ for expected in (4, 10):
 """
 
 
+@pytest.mark.long
 def test_a_result_is_stored_under_the_values_that_the_worker_had(desk):
     desk.python(CHANGED_LATER)
 
@@ -194,6 +198,7 @@ def report(function):
 """
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("edits", [4, pytest.param(100, marks=pytest.mark.long)])
 def test_a_study_that_is_edited_at_random_gets_the_results_of_a_plain_run(desk, edits):
     program, is_first = SmallProgram(Random(edits)), True
@@ -204,6 +209,7 @@ def test_a_study_that_is_edited_at_random_gets_the_results_of_a_plain_run(desk, 
         assert not is_harmless or "3 reused" in done.stderr, program.history
 
 
+@pytest.mark.long
 def test_the_benchmark_compares_reuse_with_reading_and_with_joblib(desk):
     del desk.environment["PENSTOCK_ENDPOINT"]
     row = json.loads(desk.penstock("bench", "--cases=reuse", "--messages=50", "--json").stdout)
@@ -256,6 +262,7 @@ def test_calls_continue_from_their_checkpoints_over_several_runs(desk):
     )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("run", "old", "new"),
     [
@@ -305,6 +312,7 @@ with penstock.Executor.local("study", max_workers=1, files=["data.txt"]) as exec
 """
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("how", ["save", "step", "return"])
 def test_what_came_from_an_edited_file_is_not_used_although_the_program_was_killed(desk, how):
     program = EDITED.replace("HOW", repr(how))
@@ -334,6 +342,7 @@ assert seen[0] == seen[1] == seen[2] and not {*seen[0]} & {*seen[3]}, seen
 """
 
 
+@pytest.mark.long
 def test_a_continued_call_keeps_its_seed_and_its_keys_and_changed_types_are_reported(desk):
     warnings = desk.python(IDENTITY).stderr
     assert warnings.count("a saved Counter comes back as dict") == warnings.count("in Fortran order") == 1
@@ -361,6 +370,7 @@ SUBMITS = "print([it.result() for it in [executor.submit(call, x) for x in range
 CATCHES = "try: print([*executor.map(call, range(4))])\nexcept KeyboardInterrupt: print(*executor.map(abs, [-7]))"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("run", "end"),
     [
@@ -377,12 +387,14 @@ def test_running_calls_can_save_or_return_after_an_interrupt(desk, run, end):
     assert train(desk, "last", INTERRUPTED + end) == "['returned', 'saved', None, None]"
 
 
+@pytest.mark.long
 def test_a_call_that_saves_and_returns_early_is_continued(desk):
     program = INTERRUPTED.replace("raise penstock.Interrupted()", "return 'incomplete'") + SUBMITS
     train(desk, "SIGTERM", program)
     assert train(desk, "last", program) == "['returned', 'saved', None, None]"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("value", ["'incomplete'", "job.step('a', lambda: 'incomplete')"])
 def test_a_call_or_step_without_a_checkpoint_that_returns_early_runs_again(desk, value):
     program = INTERRUPTED.replace('job.save("saved")', f"return {value}").replace("job.saved", "job.step('a', int)")
@@ -390,6 +402,7 @@ def test_a_call_or_step_without_a_checkpoint_that_returns_early_runs_again(desk,
     assert train(desk, "last", program + SUBMITS) == "['returned', 0, 0, 0]"
 
 
+@pytest.mark.long
 def test_a_step_that_stops_early_is_not_saved_even_as_a_failure(desk):
     catches = "try: job.step('a', lambda: job.ending)\n    except Exception: job.save('failed')"
     program = INTERRUPTED.replace("job.ending if x else ", "").replace('job.save("saved")', catches)
@@ -425,5 +438,6 @@ finally:
 """
 
 
+@pytest.mark.long
 def test_other_calls_survive_an_interrupted_map_and_sys_exit(desk):
     assert desk.python(GOES_ON).stdout.strip() == "[False, None, None, None, None]"

@@ -59,6 +59,7 @@ def test_a_bug_costs_one_request_and_the_log_has_its_traceback(tmp_path: Path) -
         assert [message.body for message in client.peek("jobs")] == [b"one", b"two"]
 
 
+@pytest.mark.long
 def test_a_log_entry_that_cannot_be_applied_does_not_keep_the_daemon_from_starting(tmp_path: Path) -> None:
     """The first broker stands for a version that could apply the entry."""
     with running(tmp_path, RIGHT) as client:

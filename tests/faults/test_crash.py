@@ -36,6 +36,7 @@ MIXED = (
 )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("limits", ["few checkpoints", pytest.param("a checkpoint every 50 entries", marks=LONG)])
 def test_nothing_is_lost_and_nothing_done_twice_however_often_the_daemon_is_killed(short: Path, limits: str) -> None:
     with daemon_at(short, LIMITS[limits]) as daemon, Workers(daemon) as workers:
@@ -59,6 +60,7 @@ def test_nor_in_the_groups_of_a_topic(short: Path) -> None:
         end(workers, "a topic")
 
 
+@pytest.mark.long
 def test_nor_when_clients_are_killed_with_it(short: Path) -> None:
     with daemon_at(short) as daemon, Workers(daemon) as workers:
         make_queues(daemon.endpoint)

@@ -61,6 +61,7 @@ def flip(data: Path) -> int:
     return copies
 
 
+@pytest.mark.long
 def test_a_damaged_entry_of_the_backlog_is_named_and_never_served(stopped: Stopped) -> None:
     daemon, index = stopped("stop")
     assert flip(daemon.data) >= 1
@@ -79,6 +80,7 @@ def check_of(daemon: PrivateDaemon) -> subprocess.CompletedProcess[str]:
     return subprocess.run([sys.executable, "-m", "penstock.cli", *words], capture_output=True, text=True)
 
 
+@pytest.mark.long
 def test_check_finds_all_of_it_and_the_rest_goes_on_when_it_is_given_up(stopped: Stopped) -> None:
     daemon, index = stopped("stop")
     before = check_of(daemon)
@@ -126,6 +128,7 @@ def test_a_daemon_alone_goes_on_without_what_is_damaged_when_it_is_told_to(stopp
     assert received == left
 
 
+@pytest.mark.long
 def test_check_of_a_node_of_a_cluster_notes_what_its_next_start_is_to_fetch(stopped: Stopped) -> None:
     daemon, index = stopped("stop")
     flip(daemon.data)
@@ -140,6 +143,7 @@ def receive_all(client: penstock.Client, received: list[bytes], count: int = 3) 
             message.ack().wait()
 
 
+@pytest.mark.long
 def test_a_damaged_entry_behind_the_checkpoint_is_named_at_the_start(stopped: Stopped) -> None:
     daemon, index = stopped("kill")
     before = daemon.log.read_text()

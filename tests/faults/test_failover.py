@@ -34,6 +34,7 @@ def test_a_killed_primary_is_replaced(near_workers: Workers[Cluster]) -> None:
     no_violations(near_workers, "primary killed")
 
 
+@pytest.mark.long
 def test_a_killed_replica_is_not_missed_and_catches_up(near_workers: Workers[Cluster]) -> None:
     cluster = near_workers.daemon
     for _ in range(FEW):
@@ -58,6 +59,7 @@ def test_all_three_killed_at_once_come_back_with_everything(near_workers: Worker
     no_violations(near_workers, "all killed")
 
 
+@pytest.mark.long
 def test_a_frozen_primary_is_replaced_and_says_nothing_as_primary_when_it_wakes_up(
     near_workers: Workers[Cluster],
 ) -> None:

@@ -699,6 +699,7 @@ def test_it_holds_at_the_next_primary(told: Story, failed_over: Stage) -> None:
     failed_over.end(told)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("told", [told for told in STORIES if told not in IN_MEMORY], ids=lambda told: told.__name__)
 def test_it_holds_when_all_begin_anew_from_a_checkpoint(told: Story, restarted: Stage) -> None:
     restarted.end(told)

@@ -104,6 +104,7 @@ def a_pool(home, endpoints, *options):
                 sys.stdout.write((home / "log").read_text())
 
 
+@pytest.mark.long
 def test_a_pool_with_an_undelivered_result_is_not_idle(tmp_path):
     with a_broker() as broker, a_pool(tmp_path, [broker.endpoint], "--idle=3s", "--lease=30s") as pool:
         job = pool.begin("a")
@@ -117,6 +118,7 @@ def test_a_pool_with_an_undelivered_result_is_not_idle(tmp_path):
         assert (pool.process.wait(60), pool.returns) == (0, {"a": 1})
 
 
+@pytest.mark.long
 def test_a_pool_that_has_to_stop_counts_its_undelivered_results(tmp_path):
     with a_broker() as broker, a_pool(tmp_path, [broker.endpoint], "--grace=3s") as pool:
         for name in "ab":
@@ -130,6 +132,7 @@ def test_a_pool_that_has_to_stop_counts_its_undelivered_results(tmp_path):
         assert not re.search("client is closed|could not be renewed|cannot watch", pool.log)
 
 
+@pytest.mark.long
 def test_jobs_continue_and_save_after_the_session_of_their_pool_has_ended(tmp_path):
     with a_broker(SHORT_SESSIONS) as broker, a_pool(tmp_path, [broker.endpoint]) as pool:
         taken, finished, running = pool.begin("a"), pool.begin("b"), pool.begin("c", saves=True)
@@ -145,6 +148,7 @@ def test_jobs_continue_and_save_after_the_session_of_their_pool_has_ended(tmp_pa
         assert (running.result(60)[0], pool.returns) == ("c", {"a": 1, "b": 1, "c": 1})
 
 
+@pytest.mark.long
 def test_a_held_result_is_not_given_to_the_job_of_a_broker_with_other_data(tmp_path):
     with a_broker() as broker, a_pool(tmp_path, [broker.endpoint]) as pool:
         pool.begin("old")
@@ -158,6 +162,7 @@ def test_a_held_result_is_not_given_to_the_job_of_a_broker_with_other_data(tmp_p
         assert (job.id, job.result(60)[0]) == ("work/0", "new")
 
 
+@pytest.mark.long
 def test_results_wait_for_room_in_their_result_queue(tmp_path):
     with a_broker() as broker, a_pool(tmp_path, [broker.endpoint]) as pool:
         pool.client.create_queue("results", max_messages=1)
@@ -227,6 +232,7 @@ def fill_disk(cluster, pool, chance, disk):
     wait_until(lambda: all(each.room_bytes for each in pool.client.cluster().members), "room", 60)
 
 
+@pytest.mark.long
 def test_each_function_returns_once_through_outages_full_disks_and_failovers(tmp_path):
     chance = random.Random(SEED)
     faults = [kill_all, kill_primary, hand_over, suspend_pool, fill_disk] * ROUNDS

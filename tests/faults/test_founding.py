@@ -49,6 +49,7 @@ def test_a_new_cluster_does_not_begin_with_different_lists_of_nodes(cluster: Pri
     cluster.settle()
 
 
+@pytest.mark.long
 def test_a_node_that_is_only_listed_says_that_it_is_no_member(cluster: PrivateCluster) -> None:
     """All list node 3, but the cluster began without it, and nobody has added it."""
     for node in (1, 2):

@@ -78,6 +78,7 @@ def take(client: Client, count: int, first: int) -> None:
             message.ack().wait()
 
 
+@pytest.mark.long
 def test_a_full_map_refuses_messages_takes_acks_and_deletes_and_survives_kills(short: Path) -> None:
     with daemon_at(short, SETTINGS) as daemon, penstock.connect(daemon.endpoint, retry_for=60) as client:
         client.create_queue("q")
@@ -130,6 +131,7 @@ def disk(short: Path) -> Iterator[Path]:
         yield folder
 
 
+@pytest.mark.long
 def test_a_full_disk_is_refused_before_it_is_an_error_and_goes_on_after_a_purge(short: Path, disk: Path) -> None:
     with daemon_at(short, data=disk / "data") as daemon, penstock.connect(daemon.endpoint) as client:
         client.create_queue("q")
@@ -164,6 +166,7 @@ def test_a_daemon_runs_on_when_others_fill_its_disk_at_once_and_take_all_that_be
         assert daemon.running
 
 
+@pytest.mark.long
 def test_a_commit_that_fails_ends_the_daemon_and_loses_nothing_that_was_acknowledged(short: Path, disk: Path) -> None:
     with daemon_at(short, data=disk / "data") as daemon:
         daemon.stop()
@@ -259,6 +262,7 @@ def test_a_replica_with_less_room_is_named_before_it_is_full_and_a_purge_helps()
             wait_until(lambda: publishes(producer), "the purge has made room there, too", 15)
 
 
+@pytest.mark.long
 def test_a_replica_on_a_full_disk_lives_on_and_catches_up_when_there_is_room(short: Path, disk: Path) -> None:
     with PrivateCluster(3) as cluster, penstock.connect(cluster.endpoints, retry_for=60) as client:
         small = follower(cluster)
@@ -326,9 +330,13 @@ def test_a_full_replica_holds_the_others_up_for_a_limited_time_and_catches_up_on
             assert daemon.running
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("role", ["single", pytest.param("replica", marks=pytest.mark.long)])
 def test_a_fragmented_file_refuses_a_large_message_until_it_is_compacted(disk: Path, role: str) -> None:
-    with PrivateCluster(3 if role == "replica" else 1) as cluster, penstock.connect(cluster.endpoints) as client:
+    cluster = PrivateCluster(3 if role == "replica" else 1)
+    for node in cluster.nodes.values():  # On a busy machine, the large message delays heartbeats by over a second.
+        node._settings = node._settings.replace("[cluster]\n", '[cluster]\nelection_timeout = "5s"\n')
+    with cluster, penstock.connect(cluster.endpoints) as client:
         number = follower(cluster) if role == "replica" else 1
         daemon, large = cluster.nodes[number], bytes(28 << 20)
         daemon.stop()
@@ -359,6 +367,7 @@ def test_a_fragmented_file_refuses_a_large_message_until_it_is_compacted(disk: P
         assert [it.body for it in client.peek("kept")] == [body(at) * 4 for at in range(10)]
 
 
+@pytest.mark.long
 def test_the_rows_that_the_next_checkpoint_writes_count_as_used(short: Path, disk: Path) -> None:
     with daemon_at(short, data=disk / "data") as daemon, penstock.connect(daemon.endpoint, retry_for=2) as client:
         table = client.create_table("rows") and client.table("rows")

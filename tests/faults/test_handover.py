@@ -64,6 +64,7 @@ def test_rule_10_running_consumers_keep_their_leases_over_a_fail_over_and_settle
         assert client.describe("leased").done == 20
 
 
+@pytest.mark.long
 def test_a_lease_that_nobody_renews_ends_at_the_new_primary(cluster: Cluster, client: penstock.Client) -> None:
     client.create_queue("ends")
     with client.producer("ends") as producer:
@@ -133,7 +134,7 @@ def test_rule_31_what_is_asked_again_after_a_fail_over_is_answered_again_and_not
     assert client.describe("once").next == 8
 
 
-@pytest.mark.long_except("the primary")
+@pytest.mark.long
 @pytest.mark.parametrize("survivor", ["the primary", "a replica"])
 def test_one_of_three_acknowledges_nothing_says_no_quorum_and_still_answers_local_reads(
     cluster: Cluster, client: penstock.Client, survivor: str
@@ -176,6 +177,7 @@ def test_one_of_three_acknowledges_nothing_says_no_quorum_and_still_answers_loca
     assert bodies.count(b"late") == 1
 
 
+@pytest.mark.long
 def test_a_primary_that_was_deposed_with_more_under_way_than_it_takes_still_answers(
     cluster: Cluster, client: penstock.Client
 ) -> None:

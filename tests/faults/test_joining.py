@@ -118,6 +118,7 @@ def test_the_commands_of_the_manual_form_a_cluster_that_survives_the_loss_of_eac
     assert json.loads(results) == [[x**2, 2] for x in range(50)] * 9
 
 
+@pytest.mark.long
 def test_a_join_that_goes_wrong_harms_nobody(site):
     _, one, two, three, four = site
     one.start("penstock serve")
@@ -162,6 +163,7 @@ def test_a_join_that_goes_wrong_harms_nobody(site):
     assert "kept" in two.ok("penstock queue list")
 
 
+@pytest.mark.long
 def test_hosts_join_at_once_and_confined_pools_keep_their_own_queues(site):
     _, one, *others = site
     one.start("penstock serve --host n1")

@@ -51,6 +51,7 @@ def submit(desk, seed, mebibytes):
     return desk.client.submit("large", {"seed": seed, "mebibytes": mebibytes}, task="noise")
 
 
+@pytest.mark.long
 def test_a_large_result_reaches_three_nodes_without_an_election(site):
     cluster, desk = site
     mebibytes, primary = 1024 if IS_DRILL else 70, cluster.whole()
@@ -63,6 +64,7 @@ def test_a_large_result_reaches_three_nodes_without_an_election(site):
     assert sha256(desk.client.job(job.id).result(600)).digest() == digest(1, mebibytes)
 
 
+@pytest.mark.long
 def test_a_result_is_whole_and_computed_once_if_the_primary_dies_in_its_middle(site):
     cluster, desk = site
     primary = cluster.whole()

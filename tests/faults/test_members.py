@@ -95,6 +95,7 @@ def workers(cluster: Members) -> Iterator[Workers[Members]]:
         end(workers, "members")
 
 
+@pytest.mark.long
 def test_a_node_whose_disk_was_lost_is_replaced_by_one_with_a_new_id(
     cluster: Members, workers: Workers[Members]
 ) -> None:

@@ -28,7 +28,7 @@ def cluster(far_workers: Workers[Cluster], works: Works) -> Iterator[Cluster]:
     works.open()
 
 
-@pytest.mark.long_except("roads")
+@pytest.mark.long
 def test_a_primary_alone_is_replaced_acknowledges_nothing_and_follows_when_it_is_back(
     cluster: Cluster, far_workers: Workers[Cluster], works: Works
 ) -> None:
@@ -57,7 +57,7 @@ def calm(workers: Workers[Cluster], check: Callable[[], None]) -> None:
         check()
 
 
-@pytest.mark.long_except("roads-")
+@pytest.mark.long_except("roads-the primary")
 @pytest.mark.parametrize("middle", ["the primary", "a replica"])
 def test_rule_5_a_bridge_partition_does_not_churn_terms(
     cluster: Cluster, far_workers: Workers[Cluster], works: Works, middle: str
@@ -87,7 +87,7 @@ def test_rule_5_a_replica_that_hears_nobody_but_is_heard_disturbs_nobody(
     no_violations(far_workers, "a deaf replica")
 
 
-@pytest.mark.long_except("roads-")
+@pytest.mark.long
 @pytest.mark.parametrize("way", ["is not heard", "does not hear"])
 def test_a_primary_with_one_way_roads_is_replaced(
     cluster: Cluster, far_workers: Workers[Cluster], works: Works, way: str

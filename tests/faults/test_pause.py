@@ -30,6 +30,7 @@ def daemon(short: Path) -> Iterator[PrivateDaemon]:
         yield running
 
 
+@pytest.mark.long
 def test_a_daemon_that_stands_still_longer_than_the_clients_patience_does_nothing_twice(
     daemon: PrivateDaemon, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -83,6 +83,7 @@ def sender_of(cluster: PrivateCluster, node: int) -> int:
     return children()[0]
 
 
+@pytest.mark.long
 def test_records_of_mpi_jobs_and_of_their_pool_survive_a_fail_over_and_a_restart(
     cluster: PrivateCluster, tmp_path: Path
 ) -> None:
@@ -119,6 +120,7 @@ def test_records_of_mpi_jobs_and_of_their_pool_survive_a_fail_over_and_a_restart
         assert records() == before
 
 
+@pytest.mark.long
 def test_a_notice_outlives_killed_senders_and_a_killed_primary(cluster: PrivateCluster, hook: Any) -> None:
     primary = cluster.settle()
 

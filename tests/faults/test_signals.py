@@ -71,6 +71,7 @@ def test_sighup_takes_over_limits_and_names_what_needs_a_restart(daemon: Private
             producer.send_many([b"x"] * 8)
 
 
+@pytest.mark.long_except("[limits]")
 @pytest.mark.parametrize(
     "bad", ["[limits]\nmax_batch = 7\nno_such_key = 1\n", "[limits]\nmax_batch = 0\n", "[limits\n", "max_batch = 7\n"]
 )

@@ -37,7 +37,7 @@ def cluster(workers: Workers[SlowCluster]) -> Iterator[SlowCluster]:
     workers.daemon.whole()
 
 
-@pytest.mark.long_except("2000")
+@pytest.mark.long
 @pytest.mark.parametrize("ms", [ELECTION_MS // 3, 2 * ELECTION_MS])
 def test_a_replica_with_a_slow_disk_is_not_waited_for_and_catches_up(
     cluster: SlowCluster, workers: Workers[SlowCluster], ms: int
@@ -62,6 +62,7 @@ def test_a_primary_with_a_slow_disk_goes_on_as_long_as_its_heartbeats_come_in_ti
     no_violations(workers, "a primary slow by 100 ms")
 
 
+@pytest.mark.long
 def test_a_primary_whose_commits_take_longer_than_an_election_is_replaced(
     cluster: SlowCluster, workers: Workers[SlowCluster]
 ) -> None:

@@ -84,6 +84,7 @@ def test_agents_may_die_and_run_twice_and_there_is_one_job_for_each_record(desk:
     assert not [each for each in desk.client.users.tokens() if each.name.startswith("penstock-")]
 
 
+@pytest.mark.long
 def test_an_allocator_whose_pools_do_not_take_the_jobs_does_not_ask_again_at_once(desk: Desk) -> None:
     (desk.home / "stray.py").write_text("import penstock\nknown = penstock.task(queue='stray', name='known')(abs)\n")
     desk.type("penstock alloc add stray --queue stray --tasks stray --time 10m --idle 1s")
@@ -94,6 +95,7 @@ def test_an_allocator_whose_pools_do_not_take_the_jobs_does_not_ask_again_at_onc
     job.cancel()
 
 
+@pytest.mark.long
 def test_what_slurm_refuses_and_what_fails_at_its_start_is_explained(desk: Desk) -> None:
     records = Records(desk.client)
     base = {"manager": "slurm", "tasks": "short", "cpus": 1, "folder": str(desk.home)}
@@ -119,6 +121,7 @@ def test_what_slurm_refuses_and_what_fails_at_its_start_is_explained(desk: Desk)
     assert not desk.site.ok("head", "squeue -h")
 
 
+@pytest.mark.long
 def test_the_jobs_of_an_allocation_keep_the_mpi_type_of_its_setup(desk):
     task = "@penstock.task(queue='typed')\ndef mpi_type(): return os.getenv('SLURM_MPI_TYPE')\n"
     (desk.home / "typed.py").write_text(f"import os, penstock\n{task}")

@@ -123,6 +123,7 @@ def python(site, text, host="head"):
     return done
 
 
+@pytest.mark.long
 def test_a_call_continues_from_its_checkpoint_after_the_end_of_an_allocation(guest):
     done = python(
         guest,
@@ -149,6 +150,7 @@ def test_a_call_continues_from_its_checkpoint_after_the_end_of_an_allocation(gue
     until_all_is_free(guest)
 
 
+@pytest.mark.long
 def test_the_script_gets_the_real_reason_why_it_has_no_nodes(guest):
     done = python(
         guest,
@@ -202,6 +204,7 @@ with penstock.Executor.cluster("study", cpus=4, max_nodes=3) as executor:
 """
 
 
+@pytest.mark.long
 def test_no_allocation_outlives_ctrl_c_and_strangers_cannot_connect(guest):
     write(guest, "run.py", WAITING)
     blocker = guest.ok("head", "sbatch --parsable -N2 --exclusive --wrap 'sleep 500'")
@@ -230,6 +233,7 @@ def test_no_allocation_outlives_ctrl_c_and_strangers_cannot_connect(guest):
     assert not [*guest.home.glob("study/penstock-study/run/*")]
 
 
+@pytest.mark.long
 def test_pools_exit_when_all_processes_of_their_script_are_killed_and_the_next_run_cancels_the_rest(guest):
     write(guest, "run.py", WAITING)
     with guest.running("head", "python run.py"):
@@ -246,6 +250,7 @@ def test_pools_exit_when_all_processes_of_their_script_are_killed_and_the_next_r
 LIMITS = "JobAcctGatherType=jobacct_gather/linux\nJobAcctGatherFrequency=task=5\nJobAcctGatherParams=OverMemoryKill"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("guest", [LIMITS], indirect=True, ids=["OverMemoryKill"])
 def test_a_call_that_exceeds_the_memory_of_its_allocation_says_so(guest):
     done = python(
@@ -266,6 +271,7 @@ def test_a_call_that_exceeds_the_memory_of_its_allocation_says_so(guest):
     assert "run out of memory: the Slurm job's memory limit is 300 MiB" in done.stdout
 
 
+@pytest.mark.long
 def test_an_mpi_call_can_use_all_cpus_of_a_batch_job_whose_nodes_differ(guest):
     script = """
         import penstock
@@ -310,6 +316,7 @@ WITH_SOLVER = """
 """
 
 
+@pytest.mark.long
 def test_the_result_of_a_call_whose_subprocess_slurm_has_ended_is_not_kept(guest):
     write(guest, "solve.py", WITH_SOLVER)
     guest.ok("head", "sbatch -N2 -c4 --wrap 'python solve.py'")
@@ -319,6 +326,7 @@ def test_the_result_of_a_call_whose_subprocess_slurm_has_ended_is_not_kept(guest
     assert guest.ok("head", "touch gate && python solve.py").splitlines()[-1] == "late late late 0 late late 0 0"
 
 
+@pytest.mark.long
 def test_setup_applies_in_a_batch_job_too_and_decides_which_results_are_reused(guest):
     script = """
         import os, defaults, penstock
@@ -347,6 +355,7 @@ def test_setup_applies_in_a_batch_job_too_and_decides_which_results_are_reused(g
     assert "from a run with `setup`" in guest.ok("head", f'python -c "{local}" 2>&1')
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("start", "expected"), [("setsid", "whole"), ("nohup", "whole"), ("true", "saved")])
 def test_a_solver_in_the_background_counts_as_a_subprocess_but_a_finished_one_does_not(guest, start, expected):
     script = """
@@ -378,6 +387,7 @@ def test_a_solver_in_the_background_counts_as_a_subprocess_but_a_finished_one_do
     assert read(guest, "printed").strip() == expected
 
 
+@pytest.mark.long
 def test_a_waiting_mpi_call_moves_to_an_idle_node(guest):
     script = """
         import os, time, penstock
@@ -395,6 +405,7 @@ def test_a_waiting_mpi_call_moves_to_an_idle_node(guest):
     assert guest.ok("head", "python meet.py") == "2"
 
 
+@pytest.mark.long
 def test_the_script_says_that_an_mpi_call_is_waiting_for_an_ordinary_call(guest):
     script = """
         import logging, os, time, penstock
@@ -424,6 +435,7 @@ def test_the_script_says_that_an_mpi_call_is_waiting_for_an_ordinary_call(guest)
     assert "2 told" in guest.ok("head", "salloc -N2 python wide.py")
 
 
+@pytest.mark.long
 def test_a_task_with_all_ranks_gets_the_world_that_mpiexec_gets_in_the_batch_job(guest):
     script = """
         import penstock
@@ -442,6 +454,7 @@ def test_a_task_with_all_ranks_gets_the_world_that_mpiexec_gets_in_the_batch_job
     assert "the size of the nodes is not known" in guest.run("head", "python run.py").stderr
 
 
+@pytest.mark.long
 def test_a_call_that_is_wider_than_the_partition_fails_and_others_go_on(guest):
     script = """
         import os, penstock
@@ -457,6 +470,7 @@ def test_a_call_that_is_wider_than_the_partition_fails_and_others_go_on(guest):
     assert (done.stdout.split()[-1], "does not get the whole batch job" in done.stderr) == ("0", True)
 
 
+@pytest.mark.long
 def test_each_rank_of_a_call_can_start_mpiexec_on_the_nodes_of_that_call(guest):
     script = """
         import subprocess, sys, penstock
@@ -476,6 +490,7 @@ def test_each_rank_of_a_call_can_start_mpiexec_on_the_nodes_of_that_call(guest):
     assert guest.ok("head", "salloc -Q -N2 python run.py") == control == str([["n1", "n2"]] * 2)
 
 
+@pytest.mark.long
 def test_a_batch_job_that_is_cancelled_keeps_the_output_of_subprocesses(guest):
     script = """
         import os, penstock
@@ -492,6 +507,7 @@ def test_a_batch_job_that_is_cancelled_keeps_the_output_of_subprocesses(guest):
     assert "not converged" in read(guest, f"study/penstock-study/logs/job-{job}.log")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("guest", ["MpiDefault=none"], indirect=True)
 def test_srun_in_a_call_has_the_options_of_the_batch_job_and_not_those_of_the_pool(guest):
     script = """
@@ -519,6 +535,7 @@ def test_srun_in_a_call_has_the_options_of_the_batch_job_and_not_those_of_the_po
     assert guest.ok("head", "SLURM_MPI_TYPE=pmi2 python login.py").split() == ["pmi2"] * 2
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("option", "nodes"), [("", 1), ("--batch", 1), ("--batch", 2)])
 def test_a_warning_signal_to_the_steps_or_the_batch_script_reaches_the_pool(guest, option, nodes):
     script = f"""
@@ -549,6 +566,7 @@ def test_a_warning_signal_to_the_steps_or_the_batch_script_reaches_the_pool(gues
     assert f"result {'saved' if option else 'whole'}" in log.read_text()
 
 
+@pytest.mark.long
 def test_the_solvers_of_several_calls_run_at_once_and_on_all_nodes(guest):
     script = """
         import os, subprocess, sys, penstock
@@ -575,6 +593,7 @@ def test_the_solvers_of_several_calls_run_at_once_and_on_all_nodes(guest):
     assert guest.ok("head", "python run.py 'srun -n1' 'mpiexec -n 1'").split() == ["1"] * 2
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("name", "ranks"), [("USR1", 0), ("INT", 0), ("URG", 0), ("USR1", 4), ("USR2", 4)])
 def test_a_solver_that_a_warning_signal_stops_runs_exactly_once_more(guest, name, ranks):
     solver = f"""
@@ -610,6 +629,7 @@ def test_a_solver_that_a_warning_signal_stops_runs_exactly_once_more(guest, name
     assert len([*guest.home.glob("started-*")]) == 2 * (ranks or 2)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["TERM", "USR1"])
 def test_a_value_is_not_reused_if_its_call_has_handled_a_signal_itself(guest, name):
     script = f"""

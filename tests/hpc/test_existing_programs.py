@@ -60,18 +60,22 @@ def user(site, request):
         yield User(site, stack, request.param)
 
 
+@pytest.mark.long
 def test_jobs_on_two_nodes_give_the_answers_of_mpiexec(user):
-    expected = mpi.under_mpiexec(user.type, f"{user.variables} {user.mpiexec}")
+    runs = mpi.RUNS + mpi.SAMPLER_RUNS
+    expected = mpi.under_mpiexec(user.type, f"{user.variables} {user.mpiexec}", runs)
     with user.pool("--nodes=2 wide.sh", "--hosts auto --ranks 4"):
         assert user.hosts_of_two_jobs() == ["n1", "n1", "n2", "n2"]
-        assert mpi.in_pool(user.client) == expected
+        assert mpi.in_pool(user.client, runs) == expected
 
 
+@pytest.mark.long
 def test_srun_as_the_launcher_starts_worlds_side_by_side(user):
     with user.pool("--nodes=2 wide.sh", "--hosts auto --ranks 4", user.srun):
         assert user.hosts_of_two_jobs() == ["n1", "n1", "n2", "n2"]
 
 
+@pytest.mark.long
 def test_mpi_works_in_every_kind_of_job_of_a_pool_that_srun_has_started(user):
     def command(line):
         return user.client.submit_command(line.split(), queue="programs", cwd=str(user.home), max_failures=1).result(60)
@@ -89,6 +93,7 @@ def test_mpi_works_in_every_kind_of_job_of_a_pool_that_srun_has_started(user):
                 command("srun -n 2 ./solver")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("user", ["openmpi"], indirect=True)
 def test_a_plain_job_whose_module_imports_mpi_gets_its_grace_period_after_scancel(user):
     with user.pool("--nodes=1 --cpus-per-task=1 pools.sh", "--grace 25s"):
@@ -97,8 +102,8 @@ def test_a_plain_job_whose_module_imports_mpi_gets_its_grace_period_after_scance
     assert job.status() == "done"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("victim", ["launcher", "supervisor"])
-@pytest.mark.long_except("openmpi")
 def test_watchers_on_the_host_of_the_pool_clean_up_after_a_kill(user, victim):
     options = f"--tasks program_tasks --hosts head:2 --launcher '{user.mpiexec} -n {{ranks}}'"
     with user.running(f"{user.variables} penstock pool start {options}") as log:
@@ -114,6 +119,7 @@ def test_watchers_on_the_host_of_the_pool_clean_up_after_a_kill(user, victim):
     wait_until(lambda: not user.site.run("head", f"ls -d {directories} /dev/shm/*").stdout, "nothing to be left")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("user", ["openmpi"], indirect=True)
 def test_the_helper_daemon_of_a_command_may_remove_its_files(user):
     with user.running(f"{user.variables} penstock pool start --queue programs --allow-commands --ranks 1") as log:

@@ -35,6 +35,7 @@ def desk(site: Site) -> Iterator[Desk]:
         yield desk
 
 
+@pytest.mark.long_except("--ranks 4")
 @pytest.mark.parametrize("where", ["--ranks 4", "--hosts n1,n2"])
 def test_collective_jobs_run_with_open_mpi_on_one_host_and_on_several(desk: Desk, where: str) -> None:
     ssh = f"dbclient -y -y -i {desk.site.home}/.ssh/id_dropbear"

@@ -108,12 +108,14 @@ def test_the_guide_leads_to_pools_on_two_nodes_and_to_jobs_that_use_both(desk: D
     wait_until(lambda: not desk.site.ok("head", "squeue -h"), "the end of the allocations")
 
 
+@pytest.mark.long
 def test_a_program_may_start_mpi_processes_in_a_pool_that_srun_has_started(desk: Desk) -> None:
     with desk.pools("--nodes=1 --cpus-per-task=1", "--queue waves --allow-commands"):
         job = desk.client.submit_command(["mpiexec", "-n", "2", "hostname"], queue="waves", cwd="/")
         assert job.result(LIMIT_S)["stdout"] == "n1\nn1\n"
 
 
+@pytest.mark.long
 def test_what_runs_in_an_allocation_that_is_cancelled_goes_back_without_a_failure(desk: Desk) -> None:
     client = desk.client
     jobs = [
@@ -139,6 +141,7 @@ def test_a_running_job_may_end_although_its_allocation_is_cancelled(desk: Desk) 
         assert job.result(LIMIT_S) == "n1"
 
 
+@pytest.mark.long
 def test_a_job_goes_on_in_the_next_allocation_with_what_it_has_saved(desk: Desk) -> None:
     job = saving.submit(desk.client, gate="gate")
     with desk.pools("--nodes=1 --time=1", "--save 40s --no-mpi"):  # the least that Slurm can give
@@ -152,6 +155,7 @@ def test_a_job_goes_on_in_the_next_allocation_with_what_it_has_saved(desk: Desk)
             assert job.result(LIMIT_S) == "half of it"
 
 
+@pytest.mark.long
 def test_jobs_go_on_while_the_daemon_is_dead(desk: Desk) -> None:
     with desk.pools("--nodes=1 --cpus-per-task=2"):
         job = plain.submit(desk.client, gate="gate")
@@ -208,6 +212,7 @@ def error_of(job: Job) -> JobFailed:
     return caught.value
 
 
+@pytest.mark.long
 def test_what_goes_wrong_on_another_host_of_a_pool_has_the_outcome_that_it_has_on_one(desk: Desk) -> None:
     with world(desk, "30s") as log:
         assert hosts.submit(desk.client).result(LIMIT_S) == ["n1", "n2"]
@@ -253,6 +258,7 @@ def test_a_job_runs_again_without_a_failure_if_a_host_of_its_pool_loses_its_netw
         assert failures([job]) == 0
 
 
+@pytest.mark.long
 def test_one_pool_spreads_batches_over_two_hosts_and_loses_no_job_with_a_host(desk: Desk) -> None:
     with world(desk) as log:
         many = spread.submit_many(desk.client, [{"n": n, "size": 3_000_000 * (n % 999 == 0)} for n in range(3000)])
@@ -292,6 +298,7 @@ with concurrent.futures.ProcessPoolExecutor(1) as usual, penstock.Executor(queue
 }
 
 
+@pytest.mark.long
 def test_a_script_with_modules_and_data_runs_on_a_host_that_does_not_share_its_directory(desk: Desk) -> None:
     """Each host has a /tmp of its own."""
     for name, text in PROJECT.items():

@@ -18,6 +18,7 @@ if names:
 SSH = "HYDRA_LAUNCHER_EXTRA_ARGS='-y -y' mpiexec -launcher rsh -launcher-exec dbclient -hosts n1,n2"
 
 
+@pytest.mark.long_except("ssh")
 @pytest.mark.parametrize("mpiexec", [SSH, "salloc -Q --nodes=2 --ntasks-per-node=1 mpiexec"], ids=["ssh", "slurm"])
 def test_mpi_processes_on_two_nodes_find_each_other(site: Site, mpiexec: str) -> None:
     (site.home / "names.py").write_text(PROGRAM)

@@ -8,6 +8,7 @@ from kit.waiting import wait_until
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.long
 def test_the_last_element_of_an_array_is_told_from_its_siblings(guest):
     id = guest.ok("head", "sbatch --parsable -a 1-3 -t 9 --wrap 'sleep $((SLURM_ARRAY_TASK_ID * 99 - 99))'")
     wait_until(lambda: len(jobs(guest, "running")) == 2 and jobs(guest, "completed"), "the first element to end")
@@ -47,6 +48,7 @@ with penstock.Executor.cluster("study") as executor:
 """
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("options", ["--ntasks-per-node=2 --gpus-per-task=1", "-c2 --gpus=4", "--gpus=3"])
 def test_calls_get_the_gpus_of_the_job(guest, options):
     write(guest, "run.py", GPUS)
@@ -57,6 +59,7 @@ def test_calls_get_the_gpus_of_the_job(guest, options):
     assert all(text in read(guest, "out") for text in (even if is_even else uneven)), read(guest, "out")
 
 
+@pytest.mark.long
 def test_every_stage_of_a_pipeline_hears_why_there_are_no_nodes(guest):
     script = """
         import penstock
@@ -71,6 +74,7 @@ def test_every_stage_of_a_pipeline_hears_why_there_are_no_nodes(guest):
     python(guest, script)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("first", ["/usr/bin/sbatch", "true"])
 def test_a_first_sbatch_that_times_out_leads_to_exactly_one_job(guest, first):
     stand_in = f"""\
@@ -91,6 +95,7 @@ def test_a_first_sbatch_that_times_out_leads_to_exactly_one_job(guest, first):
     assert len(guest.ok("head", "squeue -h -t all -o %i").split()) == 1
 
 
+@pytest.mark.long
 def test_an_mpi_call_moves_to_a_node_that_becomes_idle(guest):
     script = """
         import os, socket, time, penstock

@@ -53,6 +53,7 @@ def names_of(command, name):
                 yield from names_of(below, f"{name} {each}")
 
 
+@pytest.mark.slow
 def test_every_command_is_in_the_reference(reference):
     found = re.findall(r"^#+ (penstock.*)$", "".join(reference["command_pages"]().values()), re.MULTILINE)
     assert sorted(found) == sorted(names_of(cli, "penstock"))

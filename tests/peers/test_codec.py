@@ -122,6 +122,7 @@ def with_header(frames: list[bytes], **changed: Any) -> list[bytes]:
     return [frames[0], msgpack.packb(header), *frames[2:]]
 
 
+@pytest.mark.slow
 @given(messages, st.text(), st.builds(DiskReport, st.integers(1, 2**63 - 1), numbers, numbers, numbers, numbers))
 def test_each_message_is_decoded_as_it_was_encoded(message: AnyMessage, cluster: str, disk: DiskReport) -> None:
     frames = encode_message(message, cluster, disk)
@@ -137,6 +138,7 @@ def test_decoding_also_returns_the_bytes_of_each_entry_for_the_disk(message: App
     assert decode_message(read_header(frames), frames)[1] == [encode(entry) for entry in message.entries]
 
 
+@pytest.mark.slow
 @given(messages, st.data())
 def test_a_message_with_a_flipped_bit_behind_its_header_is_refused(message: AnyMessage, data: st.DataObject) -> None:
     frames = encode_message(message, "c", report())
@@ -151,6 +153,7 @@ def test_a_message_with_a_flipped_bit_behind_its_header_is_refused(message: AnyM
         read(frames)
 
 
+@pytest.mark.slow
 @given(st.lists(st.binary(max_size=60), max_size=5))
 def test_garbage_is_refused(frames: list[bytes]) -> None:
     with pytest.raises(BadFrames):
@@ -159,6 +162,7 @@ def test_garbage_is_refused(frames: list[bytes]) -> None:
         read([MAGIC, *frames])
 
 
+@pytest.mark.slow
 @given(messages, st.binary(max_size=20))
 def test_a_frame_too_many_is_refused(message: AnyMessage, more: bytes) -> None:
     frames = encode_message(message, "c", report())
@@ -168,6 +172,7 @@ def test_a_frame_too_many_is_refused(message: AnyMessage, more: bytes) -> None:
         read([*frames, more])
 
 
+@pytest.mark.slow
 @given(messages)
 def test_a_frame_too_few_is_refused(message: AnyMessage) -> None:
     with pytest.raises(BadFrames):

@@ -190,6 +190,7 @@ def test_every_command_has_a_code_and_is_tried_here() -> None:
     assert set(EXAMPLES) == set(cmd.CODES)
 
 
+@pytest.mark.slow
 @given(entries)
 def test_an_entry_comes_back_as_it_was_written(entry: Entry) -> None:
     found = decode(entry.index, encode(entry))
@@ -197,6 +198,7 @@ def test_an_entry_comes_back_as_it_was_written(entry: Entry) -> None:
     assert type(found.command) is type(entry.command)
 
 
+@pytest.mark.slow
 @given(entries, st.integers(0), st.integers(0, 7))
 def test_a_single_flipped_bit_is_found_and_the_entry_named(entry: Entry, place: int, bit: int) -> None:
     raw = bytearray(encode(entry))
@@ -205,6 +207,7 @@ def test_a_single_flipped_bit_is_found_and_the_entry_named(entry: Entry, place: 
         decode(entry.index, bytes(raw))
 
 
+@pytest.mark.slow
 @given(entries, st.integers(0))
 def test_an_entry_cut_short_is_found(entry: Entry, length: int) -> None:
     raw = encode(entry)
@@ -212,6 +215,7 @@ def test_an_entry_cut_short_is_found(entry: Entry, length: int) -> None:
         decode(entry.index, raw[: length % len(raw)])
 
 
+@pytest.mark.slow
 @given(entries, st.integers(1, 2**60))
 def test_an_entry_in_another_entry_s_place_is_found(entry: Entry, index: int) -> None:
     if index != entry.index:

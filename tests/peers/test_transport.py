@@ -137,6 +137,7 @@ def test_each_kind_of_message_arrives_at_its_receiver(pair: tuple[Node, Node]) -
     assert two.received == MESSAGES
 
 
+@pytest.mark.slow
 def test_a_broadcast_arrives_at_all_peers(make: Make) -> None:
     one, two, three = make(1), make(2), make(3)
     join(one, two, three)
@@ -306,6 +307,7 @@ def test_rule_19_a_process_that_connects_as_a_running_node_is_ignored(
     assert {*one.received} == {StaleTerm(8, 2), StaleTerm(9, 2)}
 
 
+@pytest.mark.slow
 def test_a_node_is_heard_again_after_a_process_connected_under_its_id(
     make: Make, raw_client: Send, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -347,6 +349,7 @@ def test_rule_7_nobody_can_choose_the_disk_number_of_a_node_that_has_not_been_me
     assert one.received == []
 
 
+@pytest.mark.slow
 def test_without_keys_a_removed_node_is_told_and_ends_its_connections(make: Make) -> None:
     one, two, three = make(1), make(2), make(3)
     join(one, two, three)

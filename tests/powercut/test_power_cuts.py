@@ -36,7 +36,7 @@ def test_a_cluster_goes_on_after_a_power_cut_with_all_that_it_confirmed(folder: 
     assert [*record_three(folder, seed=1, rounds=60).failures(images=3, seed=1, alone=alone)] == []
 
 
-@pytest.mark.long_except("journal")
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize("what", ["data", "journal", "names"])
 def test_a_daemon_that_does_not_sync_is_found_out(folder: Path, what: str) -> None:

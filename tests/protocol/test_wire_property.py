@@ -21,11 +21,13 @@ def batches(draw: st.DrawFn) -> Batch:
     return bodies, headers
 
 
+@pytest.mark.slow
 @given(batches())
 def test_a_payload_comes_back_as_it_went(batch: Batch) -> None:
     assert wire.unpack_payload(wire.pack_payload(*batch)) == batch
 
 
+@pytest.mark.slow
 @given(st.binary(max_size=60))
 def test_noise_is_no_payload_or_a_right_one(noise: bytes) -> None:
     try:
@@ -36,6 +38,7 @@ def test_noise_is_no_payload_or_a_right_one(noise: bytes) -> None:
     assert headers is None or len(headers) == len(bodies)
 
 
+@pytest.mark.slow
 @given(st.lists(st.binary(max_size=40), max_size=4))
 def test_noise_is_no_request_or_a_right_one(noise: list[bytes]) -> None:
     for frames in (noise, [wire.MAGIC, *noise]):
@@ -47,6 +50,7 @@ def test_noise_is_no_request_or_a_right_one(noise: list[bytes]) -> None:
         assert type(request.sequence) is int
 
 
+@pytest.mark.slow
 @given(st.text(max_size=9), st.integers(-(2**63), 2**63 - 1), st.dictionaries(st.text(max_size=4), values), st.binary())
 def test_requests_and_replies_come_back_as_they_went(
     op: str, sequence: int, args: dict[str, Any], payload: bytes

@@ -117,6 +117,7 @@ def use(environment: Mapping[str, str], place: Path) -> None:
     ports.close()
 
 
+@pytest.mark.long
 def test_the_lowest_versions_of_the_libraries_that_are_allowed(folder: Path) -> None:
     environment = install(folder, Path(sys.executable), "--resolution", "lowest-direct")
     (lowest,) = [each.partition(">=")[2] for each in PYPROJECT["project"]["dependencies"] if each.startswith("lmdb")]
@@ -148,6 +149,7 @@ def other_python(request, tmp_path_factory):
     shutil.rmtree(folder)
 
 
+@pytest.mark.long
 def test_calls_on_the_newest_python_and_each_supported_one(other_python, folder):
     python, environment = other_python
     (folder / "place").mkdir()
@@ -159,6 +161,7 @@ def test_calls_on_the_newest_python_and_each_supported_one(other_python, folder)
     compare_newer_scripts(python, environment, folder)
 
 
+@pytest.mark.long
 def test_the_tour_on_the_newest_python_and_each_supported_one(other_python, folder):
     _, environment = other_python
     use(environment, folder / "place")

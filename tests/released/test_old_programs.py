@@ -33,11 +33,13 @@ def test_clients_of_earlier_releases_work_with_this_daemon(version: str, tmp_pat
         play(daemon, release, "application.py")
 
 
+@pytest.mark.long
 def test_a_client_that_knows_no_tuples_reads_lists_if_its_pool_is_told(tmp_path: Path) -> None:
     with PrivateDaemon() as daemon:
         play(daemon, unpack_release(tmp_path, PREVIEW), "reads_tuples.py")
 
 
+@pytest.mark.long_except("0.6.0")
 @pytest.mark.parametrize("version", [THIRD, FOURTH, FIFTH, LAST])
 def test_this_client_works_with_a_daemon_of_an_earlier_release(version: str, tmp_path: Path) -> None:
     daemon = PrivateDaemon()

@@ -132,6 +132,7 @@ def is_long(chosen: tuple[str, ...]) -> bool:
 
 
 # The long tier also runs the tests that today's suite has word for word, because their fixtures can differ.
+@pytest.mark.long_except(FIFTH, SIXTH, f"{PREVIEW} tests/testing")
 @pytest.mark.parametrize(
     ("chosen", "selection"),
     [

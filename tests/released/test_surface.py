@@ -91,6 +91,7 @@ def last() -> dict[str, tuple[str, ...]]:
     return {**releases(CODE)[newest], **releases(ANSWERS)[newest]}
 
 
+@pytest.mark.slow
 def test_additions_need_nothing() -> None:
     more = {
         "python Client.new": ("function",),
@@ -141,6 +142,7 @@ def test_what_is_required_now_or_has_another_default_is_noticed(
     assert broken(last() | {subject: traits}) == {Break(subject, lost, "last")}
 
 
+@pytest.mark.slow
 def test_where_releases_differ_the_newest_meaning_stays() -> None:
     older: Surface = {"setting limits.max_batch": ("default 7",), "python Client.gone": ("function",)}
     assert broken(last(), older=older) == {Break("python Client.gone", "", "older")}

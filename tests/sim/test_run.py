@@ -4,11 +4,14 @@ import subprocess
 import time
 from pathlib import Path
 
+import pytest
+
 from sim.features import FEATURES
 from sim.run import COUNTED, choose_first_seed, report_features
 from sim.tally import Tally
 
 
+@pytest.mark.slow
 def test_each_commit_begins_at_seeds_of_its_own(tmp_path: Path) -> None:
     def git(*args: str) -> str:
         who = ("-c", "user.name=test", "-c", "user.email=test@localhost", "-c", "commit.gpgsign=false")

@@ -157,18 +157,21 @@ def sleepers(mac):
     return [each for each in mac.processes() if each.name() == "sleep"]
 
 
+@pytest.mark.long
 def test_an_mpi_pool_ends_with_up(mac):
     with mac.started(f"up --tasks sums --ranks 2 --data data --listen {mac.endpoint}"):
         assert mac.run("--timeout 25s job submit sums {} --wait") == "3\n"
     mac.wait_until_empty()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("code", [0, -signal.SIGKILL])
 def test_the_test_broker_and_a_local_executor(mac, code):
     assert mac.python("program.py" + " kill" * bool(code), code).endswith("25\n[1.0, 2.0, 3.0]\n")
     mac.wait_until_empty()
 
 
+@pytest.mark.long
 def test_what_is_unsafe_is_refused_in_one_sentence(mac):
     mac.run("init cluster --nodes 127.0.0.1,127.0.0.2,127.0.0.3")
     refusals = {

@@ -97,6 +97,7 @@ def test_what_falls_due_on_the_way_happens_at_its_time(broker: Broker, client: C
     assert client.job("q/1").status() == "expired"
 
 
+@pytest.mark.slow
 def test_a_year_of_nightly_schedules_makes_a_job_each_night(broker: Broker, client: Client) -> None:
     client.create_queue("q")
     client.schedules.add("nightly", "q", body=b"backup", cron="0 2 * * *")
@@ -115,6 +116,7 @@ def test_the_clock_goes_to_what_falls_due_next(broker: Broker, client: Client) -
     assert client.describe("q").ready == 1
 
 
+@pytest.mark.slow
 def test_a_lease_that_was_not_extended_has_ended(broker: Broker, client: Client) -> None:
     client.create_queue("q", max_failures=2)
     client.submit("q", 1)
@@ -132,6 +134,7 @@ def test_a_lease_that_was_not_extended_has_ended(broker: Broker, client: Client)
     assert client.describe("q.dead").ready == 1
 
 
+@pytest.mark.slow
 def test_retention_and_results_go_when_their_time_is_over(broker: Broker, client: Client) -> None:
     client.create_topic("t", retention="1h")
     client.create_queue("q", result_ttl="1h")
@@ -144,6 +147,7 @@ def test_retention_and_results_go_when_their_time_is_over(broker: Broker, client
     assert (list(client.replay("t")), client.job(job.id).status()) == ([], "expired")
 
 
+@pytest.mark.slow
 def test_clients_keep_their_sessions_however_far_the_clock_jumps(broker: Broker, client: Client) -> None:
     client.create_queue("q")
     producer = client.producer("q")
@@ -168,6 +172,7 @@ def test_a_session_ends_if_the_broker_has_a_session_timeout() -> None:
 # -- real time ---------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_client_timeouts_are_in_real_time(broker: Broker, client: Client) -> None:
     client.create_queue("q")
     job = client.submit("q", 1, delay="1h")
@@ -181,6 +186,7 @@ def test_client_timeouts_are_in_real_time(broker: Broker, client: Client) -> Non
         client.call("q", 1, timeout=0.05)
 
 
+@pytest.mark.slow
 def test_the_clock_ends_no_wait_and_answers_requests_that_wait_for_a_due_message(
     broker: Broker, client: Client
 ) -> None:
@@ -195,6 +201,7 @@ def test_the_clock_ends_no_wait_and_answers_requests_that_wait_for_a_due_message
         assert received.result(LIMIT_S) is not None
 
 
+@pytest.mark.slow
 def test_waiting_requests_are_answered_in_order_after_days(broker: Broker) -> None:
     with RawClient(broker.endpoints[0]) as first, RawClient(broker.endpoints[0]) as second:
         for raw in (first, second):
@@ -210,6 +217,7 @@ def test_waiting_requests_are_answered_in_order_after_days(broker: Broker) -> No
         assert second.silent(0.05)
 
 
+@pytest.mark.slow
 def test_a_wait_that_its_client_began_anew_elsewhere_is_not_ended_by_the_old_one(broker: Broker) -> None:
     with RawClient(broker.endpoints[0]) as old, RawClient(broker.endpoints[0]) as new:
         session = old.hello()["session"]
@@ -224,6 +232,7 @@ def test_a_wait_that_its_client_began_anew_elsewhere_is_not_ended_by_the_old_one
         assert new.receive().body["lease"] is not None
 
 
+@pytest.mark.slow
 def test_a_pull_takes_nothing_after_its_client_has_ended_its_wait(broker: Broker, client: Client) -> None:
     client.create_queue("q")
     with RawClient(broker.endpoints[0]) as raw:
@@ -257,6 +266,7 @@ def test_a_malformed_request_is_refused_as_a_daemon_does_it(broker: Broker) -> N
 # -- crashes -----------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_what_was_acknowledged_survives_a_crash_and_what_was_not_is_asked_again(
     broker: Broker, client: Client, crash_primary: Callable[[], None]
 ) -> None:
@@ -282,6 +292,7 @@ def test_leases_and_attempts_survive_a_crash(broker: Broker, client: Client) -> 
     assert client.job("q/0").result(LIMIT_S) == "done"
 
 
+@pytest.mark.slow
 def test_clients_reach_no_node_while_none_runs(broker: Broker) -> None:
     client = broker.connect()
     broker.crash()
@@ -301,6 +312,7 @@ def test_a_client_may_ask_a_node_to_crash(broker: Broker, client: Client) -> Non
     assert client.status()["role"] == "primary"
 
 
+@pytest.mark.slow
 def test_of_three_nodes_another_one_serves_after_each_crash(three: Broker) -> None:
     client = three.connect()
     client.create_queue("q")
@@ -317,6 +329,7 @@ def test_of_three_nodes_another_one_serves_after_each_crash(three: Broker) -> No
     assert lags == {1: 0, 2: 0, 3: 0}
 
 
+@pytest.mark.slow
 def test_without_a_majority_writes_are_refused_and_local_reads_answered(three: Broker) -> None:
     client = three.connect()
     client.create_queue("q")
@@ -333,6 +346,7 @@ def test_without_a_majority_writes_are_refused_and_local_reads_answered(three: B
     assert three.primary is not None
 
 
+@pytest.mark.slow
 def test_a_lease_lives_on_at_the_next_primary_and_time_does_not_stop(three: Broker) -> None:
     client = three.connect()
     client.create_queue("q")
@@ -346,6 +360,7 @@ def test_a_lease_lives_on_at_the_next_primary_and_time_does_not_stop(three: Brok
     assert client.describe("q").ready == 1
 
 
+@pytest.mark.slow
 def test_a_replica_that_was_away_takes_in_what_it_missed_and_can_lead(three: Broker) -> None:
     client = three.connect()
     client.create_queue("q")
@@ -389,6 +404,7 @@ def test_a_broker_that_crashed_closes_at_once() -> None:
     assert time.monotonic() - began < LIMIT_S
 
 
+@pytest.mark.slow
 def test_there_are_clusters_of_one_three_and_five() -> None:
     with pytest.raises(penstock.InvalidArgument, match="nodes is 2"):
         Broker(nodes=2)

@@ -27,6 +27,7 @@ def client(broker: Broker) -> Client:
     return client
 
 
+@pytest.mark.slow
 def test_jobs_run_and_their_results_are_there(broker: Broker, client: Client) -> None:
     jobs = square.submit_many(client, [{"n": n} for n in range(20)])
     assert broker.run_tasks("work", sample_tasks) == Ran(done=20)
@@ -41,6 +42,7 @@ def test_only_so_many_run_as_are_asked_for(broker: Broker, client: Client) -> No
     assert (info.ready, info.leased) == (3, 0)
 
 
+@pytest.mark.slow
 def test_a_job_is_tried_again_when_its_pause_is_over(broker: Broker, client: Client) -> None:
     job = fails.submit(client, times=2)
     assert broker.run_tasks("work", sample_tasks) == Ran(failed=1)
@@ -54,6 +56,7 @@ def test_a_job_is_tried_again_when_its_pause_is_over(broker: Broker, client: Cli
     assert job.result(LIMIT_S) == "work/0 at try 3"
 
 
+@pytest.mark.slow
 def test_until_it_is_empty_the_clock_is_turned_on(broker: Broker, client: Client) -> None:
     began = broker.now
     job, late = fails.submit(client, times=2), square.options(delay="1h").submit(client, n=3)
@@ -62,6 +65,7 @@ def test_until_it_is_empty_the_clock_is_turned_on(broker: Broker, client: Client
     assert (broker.now - began).total_seconds() == 3600
 
 
+@pytest.mark.slow
 def test_a_job_that_fails_too_often_is_dead_and_says_why(broker: Broker, client: Client) -> None:
     job = fails.submit(client, times=3)
     assert broker.run_tasks("work", sample_tasks, until_empty=True) == Ran(failed=3)
@@ -81,6 +85,7 @@ def test_wrong_arguments_and_unknown_tasks_are_not_tried_again(broker: Broker, c
         unknown.result(LIMIT_S)
 
 
+@pytest.mark.slow
 def test_a_batch_task_gets_its_jobs_together(broker: Broker, client: Client) -> None:
     jobs = [client.submit("together", {"n": n}, max_failures=1) for n in (0, 2, 3)]
     assert broker.run_tasks("together", together) == Ran(done=2, failed=1)
@@ -101,6 +106,7 @@ def test_an_mpi_batch_task_gets_all_jobs_as_the_share_of_one_rank(broker: Broker
         jobs[1].result(LIMIT_S)
 
 
+@pytest.mark.slow
 def test_a_task_for_all_ranks_gets_a_communicator_of_one(
     broker: Broker, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -117,6 +123,7 @@ def test_a_task_for_all_ranks_gets_a_communicator_of_one(
     assert job.result(LIMIT_S)[1] == 4
 
 
+@pytest.mark.slow
 def test_a_gather_job_sees_what_its_parents_returned(broker: Broker, client: Client) -> None:
     jobs = square.submit_many(client, [{"n": n} for n in range(4)], gather=(total, {}))
     assert broker.run_tasks("work", sample_tasks) == Ran(done=5)
@@ -199,6 +206,7 @@ def test_what_are_no_tasks_of_the_queue_is_refused(broker: Broker, client: Clien
         broker.run_tasks("nowhere", penstock.task(queue="nowhere")(lambda: None))
 
 
+@pytest.mark.slow
 def test_a_queue_that_never_becomes_empty_raises_timeout() -> None:
     with Broker() as broker:
         client = broker.connect()
@@ -213,6 +221,7 @@ def test_a_queue_that_never_becomes_empty_raises_timeout() -> None:
             broker.run_tasks("work", again, until_empty=True)
 
 
+@pytest.mark.slow
 def test_tasks_run_through_a_fail_over_of_three_nodes() -> None:
     with Broker(nodes=3) as broker:
         client = broker.connect()
@@ -253,6 +262,7 @@ def test_the_lone_communicator_does_what_mpi_does_on_one_rank() -> None:
         comm.send(1, 1)
 
 
+@pytest.mark.slow
 def test_a_gather_job_can_run_although_a_parent_failed(broker: Broker, client: Client) -> None:
     arguments = [{"n": 1}, {"n": "x"}, {"n": 3}]
     jobs = client.submit_many("work", arguments, gather=(survivors, {}, {"on_failure": "release"}))
@@ -281,6 +291,7 @@ def test_a_type_checker_knows_the_arguments_and_the_result_of_a_task(broker: Bro
         together.submit(client, 3)
 
 
+@pytest.mark.slow
 def test_coroutines_are_tasks_too(broker: Broker, client: Client) -> None:
     good, bad = fetch.submit(client, "a"), fetch.options(max_failures=1).submit(client, "b", status=404)
     assert_type(good, penstock.Job[tuple[str, str]])

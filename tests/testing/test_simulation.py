@@ -58,7 +58,6 @@ def is_computed():
 """
 
 
-@pytest.mark.quick
 def test_an_mpi_batch_task_is_simulated_on_one_rank(tmp_path: Path) -> None:
     simulate(write(tmp_path, SPREAD), seeds=2)
 
@@ -69,7 +68,7 @@ def write(folder: Path, text: str) -> Path:
     return file
 
 
-@pytest.mark.long_except("ack_before_work")
+@pytest.mark.long
 @pytest.mark.parametrize(
     "file",
     [pytest.param(each, id=each.stem, marks=[pytest.mark.long] if at % 6 else []) for at, each in enumerate(MISTAKES)],
@@ -84,12 +83,13 @@ def test_a_mistake_is_found_and_its_repair_survives(file: Path, monkeypatch: pyt
     simulate(file, SURVIVED)
 
 
-@pytest.mark.long_except("log_queue", "job_results")
+@pytest.mark.long
 @pytest.mark.parametrize("name", sorted(each.parent.name for each in EXAMPLES.glob("*/simulation.py")))
 def test_the_core_of_an_example_survives(name: str) -> None:
     simulate(EXAMPLES / name / "simulation.py", SURVIVED)
 
 
+@pytest.mark.long
 def test_a_failure_is_told_with_its_shortest_story() -> None:
     file = str(MISTAKES[0])
     failed = run_command(["simulate", file, "--seeds", "200", "--fault", "kill_worker"], b"", dict(os.environ), 60)
@@ -113,7 +113,6 @@ def test_the_same_seed_gives_the_same_run() -> None:
     assert len({outcome.story for outcome in first}) > 1
 
 
-@pytest.mark.quick
 def test_time_passes_in_the_simulation_only(tmp_path: Path) -> None:
     file = write(
         tmp_path,
@@ -132,6 +131,7 @@ def night():
     assert time.time() < 1_893_456_000 or time.gmtime().tm_year >= 2030
 
 
+@pytest.mark.long_except("-has nothing to simulate")
 @pytest.mark.parametrize(
     ("text", "why"),
     [
@@ -184,6 +184,7 @@ def is_done():
     simulate(write(tmp_path, text), 8)
 
 
+@pytest.mark.long
 def test_threads_and_what_they_wait_with(tmp_path: Path) -> None:
     text = """
 import queue
@@ -232,6 +233,7 @@ def all_is_done():
     simulate(write(tmp_path, text), 10, faults=["kill_worker"])
 
 
+@pytest.mark.long
 def test_coroutines_run_in_simulated_event_loops(tmp_path: Path) -> None:
     text = """
 import asyncio
@@ -282,6 +284,7 @@ def test_several_processes_find_the_same_failure() -> None:
     assert seeds[0] == seeds[1]
 
 
+@pytest.mark.long
 def test_a_lock_is_free_when_its_process_is_killed(tmp_path: Path) -> None:
     text = """
 import threading
@@ -324,6 +327,7 @@ async def fail():
         simulate(write(tmp_path, text.format(True)), seed="0:")
 
 
+@pytest.mark.long
 def test_a_program_that_never_ends_has_done_enough(tmp_path: Path) -> None:
     text = """
 import asyncio
@@ -377,6 +381,7 @@ def test_modules_of_other_folders_are_loaded_anew(tmp_path: Path, monkeypatch: p
     simulate(write(tmp_path / "tests", text), 3, faults=["delay"])
 
 
+@pytest.mark.long
 def test_the_story_tells_why_a_job_failed(tmp_path: Path) -> None:
     text = """
 import logging
@@ -403,6 +408,7 @@ def customer():
         assert line in str(failed.value)
 
 
+@pytest.mark.long
 def test_services_that_ask_for_signals_run(tmp_path: Path) -> None:
     text = """
 import asyncio

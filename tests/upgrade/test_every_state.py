@@ -111,6 +111,7 @@ def admin_of(daemon):
         return node.users.add_token("test", user="admin")
 
 
+@pytest.mark.long
 def test_every_kind_of_state_survives(tmp_path, monkeypatch):
     with PrivateCluster(1, SETTINGS.removeprefix("[security]")) as cluster:
         first = cluster.nodes[1]
@@ -183,6 +184,7 @@ def check_that_work_goes_on(client, variables):
     arrays.check(client), large_values.check(client), long_life.check(client)
 
 
+@pytest.mark.long_except("with the key")
 @pytest.mark.parametrize("how", ["with the key", "without a key", "with another key"])
 def test_a_single_broker_is_restored_with_its_tokens_or_says_why_not(tmp_path, how):
     has_key = how == "with the key"

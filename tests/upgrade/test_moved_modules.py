@@ -61,6 +61,7 @@ with penstock.Executor(queue=QUEUE, pickled_results=True, state=True, reuse=True
 """
 
 
+@pytest.mark.long_except("program")
 @pytest.mark.parametrize("old", ["program", "pool"])
 def test_waiting_calls_run_and_are_reused_across_the_move_of_modules(desk, old):  # noqa: F811
     release = unpack_release(desk.directory / "release", FIFTH)

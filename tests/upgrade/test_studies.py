@@ -47,6 +47,7 @@ def variables(kept: Kept, daemon: PrivateDaemon) -> dict[str, str]:
     return studies.variables_for(daemon.endpoint, kept.tokens.get("admin"))
 
 
+@pytest.mark.long
 def test_a_pool_runs_a_stored_bundle_and_adds_to_the_run_records(
     client: penstock.Client, variables: dict[str, str]
 ) -> None:
@@ -59,12 +60,14 @@ def test_a_pool_runs_a_stored_bundle_and_adds_to_the_run_records(
     assert [period.name for period in client._run(read_periods(0))] == ["earlier", "today"]
 
 
+@pytest.mark.long_except("0.6.0-killed")
 def test_stored_results_are_reused(client: penstock.Client, variables: dict[str, str]) -> None:
     ids = studies.enqueue(variables, 1, 2, 3, 0)
     assert ids == ["scaled/0", "scaled/1", "scaled/3", "scaled/4"], "only the call that failed gets a new job"
     assert client.job_array("scaled/0-1").results(LIMIT_S) == [12, 6]
 
 
+@pytest.mark.long_except("0.6.0-killed")
 def test_jobs_keep_their_labels_when_they_finish_or_run_again(client: penstock.Client) -> None:
     assert studies.labels(client) == {f"labelled/{n}": {"sample": name} for n, name in enumerate("ABC")}
     with client.consumer("labelled", prefetch=0) as consumer:
@@ -73,6 +76,7 @@ def test_jobs_keep_their_labels_when_they_finish_or_run_again(client: penstock.C
     assert studies.labels(client) == {f"labelled/{n}": {"sample": name} for n, name in enumerate("ABCAB")}
 
 
+@pytest.mark.long_except("0.6.0-killed")
 def test_tenants_still_take_turns(client: penstock.Client) -> None:
     assert [(tenant.name, tenant.waiting) for tenant in client.describe("fair").tenants] == [("acme", 3), ("bolt", 1)]
     with client.consumer("fair", prefetch=0) as consumer:
@@ -82,6 +86,7 @@ def test_tenants_still_take_turns(client: penstock.Client) -> None:
             consumer.ack_many(messages).wait()
 
 
+@pytest.mark.long
 def test_unsent_notices_are_sent_and_watches_become_due(kept: Kept, client: penstock.Client, tmp_path: Path) -> None:
     def sent(text: str) -> list[str]:
         return [path.stem for path in tmp_path.glob("*.notice") if text in path.read_text()]

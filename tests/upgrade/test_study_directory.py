@@ -41,6 +41,7 @@ def test_an_interrupted_study_is_reused_whole_and_continues(version, tmp_path, c
     assert "reuse=False" not in capfd.readouterr().err
 
 
+@pytest.mark.long
 def test_old_results_cause_one_warning_until_they_are_computed_again(tmp_path, capfd, monkeypatch):
     def edit(old, new):
         text = (project / "throws.py").read_text()

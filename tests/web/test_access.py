@@ -85,6 +85,7 @@ def test_a_process_without_a_broker_is_healthy_but_not_ready(monkeypatch: pytest
         assert "tcp://127.0.0.1:1" in answer.json()["problems"][0]
 
 
+@pytest.mark.long
 def test_a_running_process_follows_the_cluster_to_new_nodes(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("penstock.client.connection.plain_socket.ANSWER_S", 60)  # a closed port refuses at once
     gone = Address.parse(lab.address)._replace(nodes={"tcp://127.0.0.1:1": new_keys().public})
@@ -204,7 +205,7 @@ def test_no_page_runs_scripts_of_strangers_or_lies_in_a_frame(fresh: TestClient)
 # -- a reverse proxy ---------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.long_except("/lab")
+@pytest.mark.long
 @pytest.mark.parametrize("prefix", ["", "/lab"])  # some proxies take it off, others do not
 def test_all_links_lead_below_the_root_path(broker: Broker, prefix: str) -> None:
     settings = Settings(tuple(broker.endpoints), key=KEY, hosts=HOSTS, root_path="/lab")
@@ -272,6 +273,7 @@ def test_a_token_logs_in_and_outlives_the_logout(browser: TestClient, lab: Lab) 
     )
 
 
+@pytest.mark.long
 def test_programs_send_user_and_password_or_user_and_token(browser: TestClient, lab: Lab) -> None:
     token = lab.admin.users.add_token("curl", user="ana")
     assert browser.get("/v1/whoami", auth=("ana", token)).status_code == 200

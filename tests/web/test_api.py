@@ -151,6 +151,7 @@ def test_a_message_belongs_to_the_trace_of_its_request(web: TestClient, client: 
     assert [message.headers for message in client.peek(queue, 4)] == [trace, {}, trace, {}]
 
 
+@pytest.mark.slow
 def test_an_idempotency_key_publishes_once(web: TestClient, client: penstock.Client, queue: str) -> None:
     client.create_topic(f"{queue}.topic")
     for path in (f"/queues/{queue}/messages", f"/queues/{queue}/jobs", f"/topics/{queue}.topic/messages"):
@@ -200,6 +201,7 @@ def test_one_message_may_be_the_whole_answer(web: TestClient, client: penstock.C
     assert client.describe(queue).done == 2
 
 
+@pytest.mark.slow
 def test_a_pull_waits_for_a_message(web: TestClient, client: penstock.Client, queue: str) -> None:
     with ThreadPoolExecutor() as pool:
         pulls = [pool.submit(call, web, "POST", f"/queues/{queue}/pull?wait_ms=30000") for _ in range(3)]
@@ -211,6 +213,7 @@ def test_a_pull_waits_for_a_message(web: TestClient, client: penstock.Client, qu
 # -- topics ------------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_a_topic_is_read_by_offset_and_by_groups(web: TestClient, client: penstock.Client, name: str) -> None:
     client.create_topic(name)
     lines = {"Content-Type": "application/x-ndjson"}
@@ -237,6 +240,7 @@ def test_a_topic_is_read_by_offset_and_by_groups(web: TestClient, client: pensto
 # -- jobs --------------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_a_job_from_its_arguments_to_its_result(web: TestClient, client: penstock.Client, queue: str) -> None:
     (id,) = call(web, "POST", f"/queues/{queue}/jobs?task=add&time_limit_ms=5000&cores=2", 201, json={"a": 1})["ids"]
     assert call(web, "GET", f"/jobs/{id}/result", 202)["status"] == "queued"

@@ -169,6 +169,7 @@ def test_monitors_may_ask_for_the_health_in_their_own_way(stranger: TestClient, 
         assert stranger.request(method, path).status_code == 200
 
 
+@pytest.mark.slow
 def test_scripts_of_other_sites_can_read_the_headers_of_answers(broker: Broker) -> None:
     settings = Settings(tuple(broker.endpoints), key=KEY, hosts=HOSTS, origins=("https://lab.example",))
     with TestClient(new_app(settings)) as web:

@@ -117,6 +117,7 @@ def tab(browser: Browser, console: str, shop: penstock.Client) -> Iterator[Tab]:
     page.close()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("path", PAGES)
 def test_every_page_is_legible_on_screens_and_phones(tab: Tab, path: str) -> None:
     tab.faults.clear()
@@ -135,6 +136,7 @@ def test_every_page_is_legible_on_screens_and_phones(tab: Tab, path: str) -> Non
     assert tab.faults == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("path", ["/", "/queues", "/jobs", "/topics", "/topics/prices"])
 def test_dead_jobs_are_on_the_screen_of_a_phone(tab: Tab, path: str) -> None:
     page = tab.open(path)
@@ -178,6 +180,7 @@ def test_a_job_is_found_among_10_000_squares(tab: Tab, shop: penstock.Client) ->
     assert tab.faults == []
 
 
+@pytest.mark.long
 def test_the_log_of_a_running_job_opens_at_its_end_and_follows(tab: Tab, shop: penstock.Client) -> None:
     shop.create_queue("talk")
     job = shop.submit("talk", {})
@@ -196,6 +199,7 @@ def test_the_log_of_a_running_job_opens_at_its_end_and_follows(tab: Tab, shop: p
         message.complete(None).wait()
 
 
+@pytest.mark.long
 def test_focus_and_selected_text_survive_refreshes_and_no_row_moves(tab: Tab, shop: penstock.Client) -> None:
     for name in ("a", "b", "c"):
         shop.create_queue(f"busy.{name}")
@@ -213,6 +217,7 @@ def test_focus_and_selected_text_survive_refreshes_and_no_row_moves(tab: Tab, sh
     page.locator("tbody tr:first-child", has_text="busy.c").wait_for()
 
 
+@pytest.mark.long
 def test_what_somebody_types_and_opens_survives_refreshes(tab: Tab, shop: penstock.Client) -> None:
     shop.create_queue("tuned")
     page = tab.open("/queues/tuned")
@@ -226,6 +231,7 @@ def test_what_somebody_types_and_opens_survives_refreshes(tab: Tab, shop: pensto
     assert shop.describe("tuned").max_failures == 9
 
 
+@pytest.mark.long
 def test_the_console_is_used_by_keys_alone(tab: Tab) -> None:
     page = tab.open("/")
     page.keyboard.press("g")
@@ -246,6 +252,7 @@ def test_the_console_is_used_by_keys_alone(tab: Tab) -> None:
     assert not page.get_by_role("dialog").is_visible()
 
 
+@pytest.mark.long
 def test_a_list_of_running_jobs_follows_them(tab: Tab, shop: penstock.Client) -> None:
     shop.create_queue("film")
     shop.submit_many("film", [{}] * 2)
@@ -260,6 +267,7 @@ def test_a_list_of_running_jobs_follows_them(tab: Tab, shop: penstock.Client) ->
             message.complete(None).wait()
 
 
+@pytest.mark.long
 def test_space_holds_the_list_of_events(tab: Tab, shop: penstock.Client) -> None:
     page = tab.open("/events")
     page.get_by_text("live", exact=True).wait_for()
@@ -270,6 +278,7 @@ def test_space_holds_the_list_of_events(tab: Tab, shop: penstock.Client) -> None
     page.locator("tbody").get_by_text("later").wait_for()
 
 
+@pytest.mark.long
 def test_dangerous_actions_need_the_name(tab: Tab, shop: penstock.Client) -> None:
     shop.create_queue("precious")
     page = tab.open("/queues/precious")
@@ -288,6 +297,7 @@ def test_dangerous_actions_need_the_name(tab: Tab, shop: penstock.Client) -> Non
         shop.describe("precious")
 
 
+@pytest.mark.long
 def test_a_form_that_was_refused_still_has_what_was_typed(tab: Tab) -> None:
     page = tab.open("/schedules")
     page.click("text=New schedule…")
@@ -308,6 +318,7 @@ def test_the_page_of_a_queue_that_somebody_deletes_says_so(tab: Tab, shop: penst
     page.get_by_text("there is no queue").first.wait_for()
 
 
+@pytest.mark.long
 def test_html_of_others_is_text(tab: Tab, shop: penstock.Client) -> None:
     evil = "<img src=x onerror='document.title=1'><script>document.title=1</script>" + "W" * 2_000
     job = shop.submit("render", {"scene": evil}, task=evil[:100])
@@ -319,6 +330,7 @@ def test_html_of_others_is_text(tab: Tab, shop: penstock.Client) -> None:
     assert tab.faults == []
 
 
+@pytest.mark.long
 def test_a_page_says_since_when_it_has_no_data(tab: Tab) -> None:
     page = tab.open("/")
     page.get_by_text("live", exact=True).wait_for()
@@ -331,6 +343,7 @@ def test_a_page_says_since_when_it_has_no_data(tab: Tab) -> None:
     page.get_by_text("live", exact=True).wait_for()
 
 
+@pytest.mark.long
 def test_times_are_typed_as_they_are_shown(browser: Browser, tab: Tab, shop: penstock.Client) -> None:
     page = browser.new_page(timezone_id="Asia/Calcutta", locale="en-GB")
     page.goto(f"{tab.url}/?key={KEY}")

@@ -53,6 +53,7 @@ def test_the_api_keeps_to_its_description(url: str, tmp_path: Path) -> None:
     assert done.returncode == 0, f"{done.stdout}{done.stderr}"
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_keys_that_are_nearly_right_open_nothing_and_delay_nobody_else(lab: Lab) -> None:
     ended = [lab.admin.users.add_token(name, user="ana") for name in ("revoked", "revoked-too")]

@@ -85,6 +85,7 @@ def outcome(web: TestClient, prefix: str, routed: list[str]) -> tuple[list[Any],
     return found, reached
 
 
+@pytest.mark.slow
 def test_both_paths_give_the_same_responses_and_store_the_same_messages(
     web: TestClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -69,6 +69,7 @@ def check_debugger(command):
     assert "(500.0, 3)" in done.stdout, done.stderr
 
 
+@pytest.mark.long
 def test_the_command_line_says_what_has_happened(night):
     listed = run(*night, "job", "list", "functions", "--task=anneal", "--status=dead").stdout
     assert [line.split("\t")[2] for line in listed.splitlines()] == [CALL(600.0), CALL(500.0)]
@@ -83,6 +84,7 @@ def test_the_command_line_says_what_has_happened(night):
     check_debugger(re.search("penstock look .*", shown.stderr)[0])
 
 
+@pytest.mark.long
 def test_the_console_says_what_has_happened(night, browser, tmp_path):  # noqa: F811
     with (log := tmp_path / "log").open("w") as file:
         console = subprocess.Popen([*night, "web", "--listen=127.0.0.1:0"], stdout=file, stderr=file)

@@ -101,6 +101,7 @@ def test_the_dead_letters_of_a_queue_are_no_queue_of_their_own(web: TestClient, 
     assert "orders.dead" not in page(web, "/queues")
 
 
+@pytest.mark.slow
 def test_an_action_says_once_what_it_did(web: TestClient, shop: penstock.Client) -> None:
     headers = SAME_SITE | {"Referer": "http://testserver/queues/orders?x=1"}
     answer = web.post("/queues/orders/pause", headers=headers)
@@ -113,6 +114,7 @@ def test_an_action_says_once_what_it_did(web: TestClient, shop: penstock.Client)
     assert not shop.describe("orders").paused
 
 
+@pytest.mark.slow
 def test_all_pages_open(web: TestClient, shop: penstock.Client) -> None:
     """Also of a queue in which nothing has ever happened."""
     shop.create_queue("quiet", exist_ok=True)
@@ -154,6 +156,7 @@ def test_the_page_of_a_job_says_how_to_submit_it_again(web: TestClient, shop: pe
     assert """client.submit('orders', {'name': "Bo's"}, task='bill', cores=4, memory=2147483648)""" in text
 
 
+@pytest.mark.slow
 def test_the_page_of_a_job_links_to_its_trace(broker: Broker, shop: penstock.Client) -> None:
     id = "4bf92f3577b34da6a3ce929d0e0e4736"
     job = shop.submit("orders", {}, headers={"traceparent": f"00-{id}-00f067aa0ba902b7-01"})
@@ -183,6 +186,7 @@ def test_jobs_are_downloaded_with_arguments_and_results(web: TestClient, client:
     assert [job["result"] for job in jobs if job["status"] == "done"] == [{"price": 1.0}, {"price": 0.5}]
 
 
+@pytest.mark.slow
 def test_selected_jobs_are_retried_and_all_that_match_cancelled(web: TestClient, client: penstock.Client) -> None:
     client.create_queue("batch", max_failures=1)
     client.submit_many("batch", [{}] * 2_500)
@@ -202,6 +206,7 @@ def die(client: penstock.Client, queue: str, count: int, error: str) -> None:
             message.reject(error.format(number))
 
 
+@pytest.mark.slow
 def test_all_dead_jobs_are_counted_by_their_error(web: TestClient, client: penstock.Client) -> None:
     client.create_queue("mine")
     client.submit_many("mine", [{}] * 432)
@@ -252,6 +257,7 @@ def study(client: penstock.Client) -> penstock.Client:
     return client
 
 
+@pytest.mark.slow
 def test_an_array_has_a_page_with_its_dead_jobs(web: TestClient, study: penstock.Client) -> None:
     text = page(web, "/jobs/study.a/0-299")
     assert "300 jobs, with the latest retry of each by status by duration dead 3 queued 10 done 287 " in words(text)
@@ -263,6 +269,7 @@ def test_an_array_has_a_page_with_its_dead_jobs(web: TestClient, study: penstock
     assert "up to" in words(page(web, "/jobs/study.a/0-299?by=duration"))
 
 
+@pytest.mark.slow
 def test_the_table_of_an_array_is_saved(web: TestClient, study: penstock.Client) -> None:
     assert 'href="/jobs/study.a/86-88/table.csv" download' in page(web, "/jobs/study.a/86-88")
     answer = web.get("/jobs/study.a/86-88/table.csv")
@@ -296,6 +303,7 @@ def test_a_wrong_id_of_an_array_is_a_clear_error(
     assert (answer.status_code, text in words(answer.text)) == (status, True)
 
 
+@pytest.mark.slow
 def test_nodes_of_an_earlier_release_are_shown_without_what_they_cannot_tell(
     web: TestClient, study: penstock.Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -320,6 +328,7 @@ def test_a_square_stands_for_several_of_very_many_jobs(
     assert 'viewBox="0 0 25 1"' in text
 
 
+@pytest.mark.slow
 def test_the_dead_jobs_of_an_array_are_retried_and_others_cancelled(
     web: TestClient, client: penstock.Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -361,6 +370,7 @@ def test_ids_of_jobs_in_texts_are_links() -> None:
 # -- schedules ---------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_a_schedule_is_changed_and_keeps_what_the_form_does_not_have(web: TestClient, client: penstock.Client) -> None:
     client.create_queue("reports")
     client.schedules.add("daily", "reports", {"days": 1}, cron="0 6 * * *", task="sum", priority=7, overlap=False)
@@ -380,6 +390,7 @@ def test_a_schedule_is_changed_and_keeps_what_the_form_does_not_have(web: TestCl
     assert "either a cron line or an interval" in unquote(answer.headers["set-cookie"])
 
 
+@pytest.mark.slow
 def test_queues_whose_jobs_are_delayed_or_done_have_jobs_and_topics_are_no_queues(
     web: TestClient, client: penstock.Client
 ) -> None:
@@ -425,6 +436,7 @@ def test_the_form_sets_an_option_to_its_default_and_unsets_it(web: TestClient, c
         assert client.describe("pinned").overrides == overrides
 
 
+@pytest.mark.slow
 def test_the_api_unsets_options_and_reports_old_times(web: TestClient, client: penstock.Client) -> None:
     client.create_queue("patched", retry_jitter=3)
     client.submit("patched", {}, id="a")
@@ -485,6 +497,7 @@ def test_a_user_sees_what_he_may_do(browser: TestClient, lab: Lab) -> None:
     assert "pull:prices" in page(browser, "/users/ana")
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_who_may_only_look_can_look_everywhere(browser: TestClient, lab: Lab) -> None:
     lab.admin.users.add("mia", PASSWORD, ["monitor"])
@@ -515,6 +528,7 @@ def test_who_may_only_look_can_look_everywhere(browser: TestClient, lab: Lab) ->
 # -- times in forms ----------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_a_time_in_a_form_is_read_in_the_zone_that_the_form_names(
     web: TestClient, broker: Broker, client: penstock.Client
 ) -> None:
@@ -565,6 +579,7 @@ def test_arguments_that_no_page_can_read_are_an_error_of_the_form(web: TestClien
     assert "this is not valid JSON" in unquote(answer.headers["set-cookie"])
 
 
+@pytest.mark.slow
 def test_a_transfer_tells_which_node_is_the_primary() -> None:
     with Broker(3) as broker:
         settings = Settings(tuple(broker.endpoints), key=KEY, hosts=HOSTS)

@@ -75,6 +75,7 @@ async def visit(some: Callers, token: Token | str, host: str = "home", user: str
         pass
 
 
+@pytest.mark.slow
 def test_only_a_valid_key_takes_a_place(monkeypatch: pytest.MonkeyPatch) -> None:
     """Whatever else somebody sends, and however many of it at a time."""
     ana, bob = token_of("ana"), token_of("bob")
@@ -199,6 +200,7 @@ def test_a_bug_while_a_key_is_checked_frees_its_place(monkeypatch: pytest.Monkey
     trying(broker, monkeypatch, work)
 
 
+@pytest.mark.slow
 def test_a_thousand_wrong_passwords_are_followed_by_the_same_pause(monkeypatch: pytest.MonkeyPatch) -> None:
     now_s = 0.0
     monkeypatch.setattr(attempts.time, "monotonic", lambda: now_s)
@@ -356,6 +358,7 @@ def test_the_log_says_once_that_a_proxy_is_not_known(caplog: pytest.LogCaptureFi
     assert caplog.text.count("--behind-proxy") == 1
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_wrong_passwords_count_whatever_the_client_says_of_its_address(
     browser: TestClient, monkeypatch: pytest.MonkeyPatch
@@ -370,6 +373,7 @@ def test_wrong_passwords_count_whatever_the_client_says_of_its_address(
     assert statuses == [401, 401, 429]
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_user_is_known_as_phones_write_the_name(browser: TestClient, lab: Lab) -> None:
     form = {"user": "ana ", "password": "four random words"}

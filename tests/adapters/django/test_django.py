@@ -74,6 +74,7 @@ async def hang():
 """
 
 
+@pytest.mark.long
 def test_a_task_that_returns_a_model_runs_once_and_a_coroutine_cleans_up_before_its_kill(project):
     with (project.directory / "shop" / "tasks.py").open("a") as file:
         file.write(LAST_STEPS)
@@ -131,6 +132,7 @@ def keeper():
         yield thread
 
 
+@pytest.mark.long
 def test_every_committed_order_has_exactly_one_job_whatever_is_killed(keeper, project):
     with postgres() as (host, database), socket.create_server(("127.0.0.1", 0)) as listening:
         for name, text in DRILL.items():

@@ -59,6 +59,7 @@ def uwsgi(project, *options):
             stop(server)
 
 
+@pytest.mark.long
 def test_the_tests_of_a_project_with_two_databases_pass(project, new_database):
     configure(project, DATABASES={"default": new_database(), "other": new_database()})
     project.write("shop/test_two.py", Path(__file__).with_name("two_databases_tests.py").read_text())
@@ -109,6 +110,7 @@ with unittest.mock.patch("penstock.client.connection.connection.Connection._run_
 """
 
 
+@pytest.mark.long
 def test_requests_with_two_databases_under_uwsgi(project, new_database):
     configure(project, DATABASES={alias: new_database(ATOMIC_REQUESTS=True) for alias in ("default", "other")})
     project.write("mysite/urls.py", ORDERS)
@@ -127,6 +129,7 @@ def test_requests_with_two_databases_under_uwsgi(project, new_database):
     assert sorted(each["return_value"] for each in jobs.results(60)) == [0, *[1] * 30]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("options", [[], ["--py-call-uwsgi-fork-hooks"], ["--lazy-apps"]], ids="".join)
 def test_a_client_warns_if_its_thread_can_hang_the_workers_of_uwsgi(project, options):
     application = f"""
@@ -246,6 +249,7 @@ TENANTS = {
 }
 
 
+@pytest.mark.long
 def test_a_job_runs_in_the_schema_of_its_request(project, new_database):
     own = ["django.contrib.contenttypes", "django.contrib.auth"]
     shared = ["django_tenants", *own, "shop", "penstock.adapters.django"]

@@ -127,6 +127,7 @@ def loaded(pickled):
     return unpickling.load(packed(pickled), unpickling.Namespace(), None)
 
 
+@pytest.mark.slow
 def test_large_containers_are_pickled_apart_unless_they_share_objects_with_the_rest():
     rows, array = [[number, str(number)] for number in range(20_000)], numpy.arange(50_000.0)
     first, second = (
@@ -164,6 +165,7 @@ def test_a_rank_changes_its_process_only_when_it_is_free_and_prefers_the_right_o
     assert ranks(5, ProcessKind("c")) == []  # although a second chunk of such short jobs could wait at a rank
 
 
+@pytest.mark.slow
 def test_ctrl_c_while_map_submits_cancels_its_calls(broker):
     def inputs():
         yield from range(10)
@@ -202,6 +204,7 @@ with penstock.Executor(pickled=True) as executor:
 """
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_with_users_calls_cannot_use_the_key_of_the_node_or_change_the_bundles_of_others(desk):
     if subprocess.run([sys.executable, "-c", "import ctypes; exit(ctypes.CDLL(None).unshare(0x10000000))"]).returncode:

@@ -77,6 +77,7 @@ def warnings(desk, text=READ, directory=".", **variables):
     return [line for line in lines if WARNING in line]
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_every_way_of_reading_warns_once(desk):
     pytest.importorskip("pandas")
@@ -92,6 +93,7 @@ def test_every_way_of_reading_warns_once(desk):
     assert warnings(desk, "price.enqueue(1).wait(60)") == []
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_only_the_modules_of_the_task_count(desk):
     write(desk)
@@ -108,6 +110,7 @@ def test_only_the_modules_of_the_task_count(desk):
     assert [part.count(WARNING) for part in parts] == [0, 1]
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_reused_and_bundled_results_do_not_warn(desk):
     versioned = PRICES.replace("QUEUE", "QUEUE, reuse=True, version='1'")
@@ -121,6 +124,7 @@ def test_reused_and_bundled_results_do_not_warn(desk):
     assert warnings(desk) == []
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_the_warning_outlasts_the_pool_and_a_restart_of_the_broker(tmp_path):
     with restartable_daemon() as daemon:
@@ -140,6 +144,7 @@ def test_the_warning_outlasts_the_pool_and_a_restart_of_the_broker(tmp_path):
             desk.close()
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_user_who_may_only_push_is_warned_about_a_pool_that_may_only_pull(desk):
     write(desk)

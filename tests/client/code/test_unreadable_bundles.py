@@ -34,6 +34,7 @@ with penstock.connect() as client:
 """
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_jobs_fail_with_the_reason_and_later_jobs_with_the_same_code_run(desk):
     desk.write("daemon.toml", "[security]\nauth = true")

@@ -60,6 +60,7 @@ ENTRIES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("entry", ENTRIES)
 def test_the_context_reaches_the_job(broker, client, entry):
     ENTRIES[entry](client)
@@ -73,6 +74,7 @@ def test_the_options_of_the_caller_win(broker):
     assert job.result(0) == ("7", {"request": 2})
 
 
+@pytest.mark.slow
 def test_tenants_share_neither_results_nor_batches(broker):
     calls, batches = [], []
     for task, jobs in (reused, calls), (batched, batches):
@@ -84,6 +86,7 @@ def test_tenants_share_neither_results_nor_batches(broker):
     assert [job.result(0) for job in batches] == [["acme", "acme"], ["acme", "acme"], ["bolt"]]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [0, 5_000, 2_000_000])
 def test_jobs_are_listed_and_cancelled_by_tenant(broker, client, size):
     for tenant in "acme", "bolt", "acme", "bolt":
@@ -101,6 +104,7 @@ def test_an_id_that_another_tenant_could_have_gets_a_warning(caplog):
     assert "all tenants share the ids" in caplog.text
 
 
+@pytest.mark.slow
 def test_a_job_that_is_debugged_has_its_tenant_without_a_hook_too(broker):
     with mock.patch("penstock.client.jobs.spec.hooks", []):
         job = whose.options(tenant="bolt").enqueue()

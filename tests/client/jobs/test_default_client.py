@@ -20,6 +20,7 @@ def confirm(order: int) -> int:
     return order
 
 
+@pytest.mark.slow
 def test_threads_share_one_client_and_each_loop_has_its_own(broker):
     async def enqueue_and_wait():
         jobs = await asyncio.gather(confirm.aenqueue(1), confirm.options(priority=2).aenqueue(order=2))
@@ -35,6 +36,7 @@ def test_threads_share_one_client_and_each_loop_has_its_own(broker):
     assert confirm.enqueue(3).id == "mail/20"
 
 
+@pytest.mark.slow
 def test_the_default_client_follows_the_environment_and_can_be_replaced(monkeypatch):
     with Broker() as one, Broker() as two:
         monkeypatch.setenv("PENSTOCK_ENDPOINT", one.endpoints[0])
@@ -72,7 +74,7 @@ def test_a_forked_process_connects_again(desk):
     assert (done.stdout, done.stderr) == ("1 2\n", "")
 
 
-@pytest.mark.long_except("killed", "frozen")
+@pytest.mark.long_except("killed")
 @pytest.mark.slow
 @pytest.mark.parametrize("how", ["never started", "killed", "frozen"])
 def test_while_the_broker_is_down_all_threads_fail_soon_and_later_work_again(how):

@@ -46,6 +46,7 @@ def replace(client, body, id="a"):
     return client.do("append", pack_payload([body]), queue="q", count=1, ids=[id], replacing=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(10))
 def test_the_last_change_always_runs_and_no_two_run_at_once(seed):
     random, world = Random(seed), World()

@@ -75,6 +75,7 @@ assert (os.getcwd(), sys.path, sys.modules["__main__"]) == before and sys.module
 """
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_call_in_a_study_runs_its_old_code_or_the_current_code(desk):
     desk.write("helper.py", "def invert(x):\n    return 1 / x  # the old line")
@@ -89,6 +90,7 @@ def test_a_call_in_a_study_runs_its_old_code_or_the_current_code(desk):
     assert (code, "-> return 1 / x  # the old line\n(Pdb) 0\n" in output) == (1, True), output
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_task_runs_the_local_code_and_a_bundle_leaves_no_trace(desk):
     desk.write("helper.py", "def invert(x):\n    return 1 / x")

@@ -16,6 +16,7 @@ def calls(*sigmas):
     return [{"sigma": sigma} for sigma in sigmas]
 
 
+@pytest.mark.slow
 def test_only_missing_failed_old_and_forced_calls_run(broker, client, caplog):
     caplog.set_level(logging.INFO)
     first = price.submit_many(client, calls(1, 1.0, True, "bad", 1))
@@ -43,6 +44,7 @@ def test_only_missing_failed_old_and_forced_calls_run(broker, client, caplog):
     assert "price runs again, because its job has the option after" in caplog.messages
 
 
+@pytest.mark.slow
 def test_a_global_counts_unless_the_task_has_a_version(broker, client, monkeypatch, caplog):
     caplog.set_level(logging.INFO)
     monkeypatch.setenv("PENSTOCK_EXPLAIN_REUSE", "1")
@@ -79,6 +81,7 @@ def test_wrong_options_are_refused(options):
         task(queue="refused", **options)(len)
 
 
+@pytest.mark.slow
 def test_futures_share_a_job_and_only_the_first_can_cancel_it(broker, client):
     with penstock.Executor(client) as executor:
         first, twin, cancelled = (executor.submit(price, 7) for _ in range(3))
@@ -110,7 +113,7 @@ KINDS = {
 }
 
 
-@pytest.mark.long_except("plain")
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_result_from_a_pool_with_other_code_is_not_reused(desk, kind):
@@ -137,6 +140,7 @@ with penstock.Executor(queue=QUEUE, reuse=True) as executor:
 """
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_calls_by_name_and_bundled_tasks_are_reused(desk):
     desk.write("helper.py", "def scale(x): return 2 * x")
@@ -166,6 +170,7 @@ def test_another_user_can_neither_plant_a_result_nor_have_code_run_unasked(with_
     assert ana.job(command.id).run_here(trust=True)["exit_code"] == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("earlier", "later", "joins"),
     [
@@ -196,6 +201,7 @@ def test_a_call_joins_only_a_job_that_serves_it_as_well(client, earlier, later, 
         second.cancel()
 
 
+@pytest.mark.slow
 def test_the_result_of_a_corrected_call_is_reused_before_and_after_the_mistake_is_cancelled(broker, client):
     mistake, corrected = price.options(delay="1d").submit(client, 1), price.submit(client, 1)
     broker.run_tasks("reused", [price])
@@ -204,6 +210,7 @@ def test_the_result_of_a_corrected_call_is_reused_before_and_after_the_mistake_i
     assert price.submit(client, 1).id == corrected.id
 
 
+@pytest.mark.slow
 def test_equal_calls_of_one_array_do_not_share_a_job_with_other_needs_or_a_later_start(client):
     assert (
         price.options(needs=[{"gpus": 8}, None, {"gpus": 8}]).submit_many(client, calls(1, 1, 1)).id == "reused/0-1,0"
@@ -211,6 +218,7 @@ def test_equal_calls_of_one_array_do_not_share_a_job_with_other_needs_or_a_later
     assert price.options(delays=["1d", 0, "2d"]).submit_many(client, calls(2, 2, 2)).id == "reused/2-3,2"
 
 
+@pytest.mark.slow
 def test_labelled_calls_are_reused_and_never_show_the_labels_of_another_call(broker, client):
     def submit(*samples):
         jobs = price.options(labels=[{"sample": each} for each in samples]).submit_many(client, calls(1, 1, 2))
@@ -223,6 +231,7 @@ def test_labelled_calls_are_reused_and_never_show_the_labels_of_another_call(bro
     assert [submit(*"abc"), submit(*"abc"), submit(*"abd")] == ["reused/0-2", "reused/0-2", "reused/0-1,3"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "id"), [({}, "reused/0"), ({"reuse": False}, "reused/1"), ({"reuse": "1m"}, "reused/1")]
 )

@@ -108,6 +108,7 @@ SAME = [
 ]  # fmt: skip
 
 
+@pytest.mark.slow
 def test_values_arrive_as_they_were_sent(broker, client):
     for annotation, value in SAME:
         task, received = echo(annotation)
@@ -117,6 +118,7 @@ def test_values_arrive_as_they_were_sent(broker, client):
         assert type(received[0]) is type(value) is type(job.result())
 
 
+@pytest.mark.slow
 def test_results_are_rebuilt_wherever_the_task_is_known_and_plain_elsewhere(broker, client):
     task, _ = echo(Line)
     line = Line(Decimal("2.50"))

@@ -51,6 +51,7 @@ def test_each_parent_is_decoded_by_its_own_task(broker, client):
     )
 
 
+@pytest.mark.slow
 def test_parents_whose_tasks_share_a_name_keep_their_own_types(broker, client):
     tasks = []
     for kind in (Decimal, Path):
@@ -155,6 +156,7 @@ def test_reuse_tells_a_set_field_from_an_unset_one(broker, client):
     assert ids[0] == ids[1] != ids[2]
 
 
+@pytest.mark.slow
 def test_saved_types_outlive_a_restart_and_a_retry_and_the_bytes_are_plain(broker, client):
     local = enum.Enum("Local", "A")
     value = [PRICE, "9.50", local.A]
@@ -167,6 +169,7 @@ def test_saved_types_outlive_a_restart_and_a_retry_and_the_bytes_are_plain(broke
     assert msgpack.unpackb(client._run(saved_value("readers", again.offset, "one"))) == ["9.50", "9.50", 1]
 
 
+@pytest.mark.slow
 def test_a_state_keeps_its_types_if_later_attempts_die_between_the_types_and_the_value(broker, client, monkeypatch):
     store, seen = SavedValues._store, []
 
@@ -223,6 +226,7 @@ def test_bundled_parents_keep_their_types(desk):
     assert desk.python(BUYER).stdout == "Decimal('100.00') 109.50\n"
 
 
+@pytest.mark.slow
 def test_a_worker_that_may_not_search_still_finds_the_task(broker, client, monkeypatch):
     def refuse(*_):
         raise penstock.PermissionDenied("the user may only pull")

@@ -149,6 +149,7 @@ def test_arguments_and_results_are_those_of_the_direct_call(broker, client, path
         assert [*map(described, [*trip.received, result])] == [described(trip.task(value))] * 2, (annotation, typed)
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_parents_and_tables_have_decimals_and_enums_inside_plain_values(broker, client, caplog):
     for annotation, value, typed in samples():
@@ -163,6 +164,7 @@ def test_parents_and_tables_have_decimals_and_enums_inside_plain_values(broker, 
     assert not caplog.messages
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_local_executor_returns_what_the_direct_call_returns():
     with penstock.Executor.local(max_workers=1) as executor:
@@ -205,6 +207,7 @@ with Broker() as broker:
 """
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_the_outbox_keeps_values_and_the_client_takes_a_task_of_django():
     subprocess.run([sys.executable, "-c", OUTBOX], cwd=Path(__file__).parents[2], check=True, timeout=120)

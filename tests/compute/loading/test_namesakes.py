@@ -66,6 +66,7 @@ def test_tasks_of_factories_and_classes_are_told_apart_or_refused(load, broker):
         made.more[0].submit(broker.connect())
 
 
+@pytest.mark.slow
 def test_the_test_broker_runs_each_job_with_its_own_task(load, broker):
     tasks = [load(name, DELETE).delete for name in ("drafts", "accounts")]
     with broker.connect() as client:
@@ -84,6 +85,7 @@ def test_namesakes_with_one_version_do_not_share_results(load, broker):
         assert [task.submit(client).offset for task in tasks * 2] == [0, 1, 0, 1]
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_each_job_waits_for_the_pool_of_its_own_task(desk):
     desk.write("accounts.py", DELETE)

@@ -70,6 +70,7 @@ def test_two_tasks_of_one_name_are_refused_if_the_pool_serves_both(package, modu
     assert tasks_by_queue(modules, ["other"])["other"]["delete"]() == "bazaar.b"
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_commands_take_several_modules_and_a_later_file_does_not_reach_the_workers(desk):
     desk.write("mail.py", source("send", "QUEUE"))
@@ -86,6 +87,7 @@ def test_commands_take_several_modules_and_a_later_file_does_not_reach_the_worke
     assert [desk.client.submit(desk.queue, {}, task="shrink").result(60) for _ in range(2)] == ["shop.images"] * 2
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_up_reloads_with_the_queues_that_edits_add_and_remove(desk):
     desk.write("shop/__init__.py", source("first", "'first'"))

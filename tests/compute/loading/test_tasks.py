@@ -45,6 +45,7 @@ def test_a_job_is_run_by_its_own_function_after_a_deploy_or_waits_for_it(desk):
     assert job.result(60) == "deactivate"
 
 
+@pytest.mark.long
 def test_the_only_task_runs_the_jobs_of_a_stub_with_a_warning_until_a_pool_has_their_task(desk):
     desk.write("stub.py", task("send"))
     desk.write("both.py", task("post") + task("fax"))
@@ -76,6 +77,7 @@ def compute(crash: bool):
 """
 
 
+@pytest.mark.long
 def test_a_pool_runs_one_version_whatever_happens_and_an_array_of_two_versions_is_noticed(desk, caplog):
     files = {"model.py": CRASHING, "helpers/__init__.py": "", "helpers/late.py": "VERSION = 'old'"}
     paths = [desk.write(name, text) for name, text in {**files, "plugin.py": "VERSION = 'old'"}.items()]
@@ -113,6 +115,7 @@ def compute(gate: str):
 """
 
 
+@pytest.mark.long
 def test_reload_lets_running_jobs_finish_and_keeps_the_old_code_after_a_syntax_error(desk):
     path = desk.write("model.py", GATED)
     text, log = path.read_text(), desk.pool("--tasks=model", "--reload", "--grace=0")
@@ -147,6 +150,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.long
 def test_a_task_with_a_bundle_runs_the_code_as_it_was_on_a_pool_that_starts_later(desk):
     for rate in (2, 30):
         desk.write("laptop/helper.py", f"RATE = {rate}")
@@ -199,6 +203,7 @@ def test_what_a_task_prints_is_in_its_log_and_a_script_that_it_starts_finds_its_
     wait_for_log(log, "the loss is nan")
 
 
+@pytest.mark.long
 def test_a_command_gets_only_the_variables_that_are_sent_and_listings_mask_them(desk):
     desk.environment |= {"OMP_NUM_THREADS": "1", "SLURM_JOB_NAME": "pool"}
     desk.pool("--allow-commands")

@@ -36,6 +36,7 @@ def test_a_pool_that_is_process_1_reaps_orphans_and_stops_on_a_signal(desk):
     assert desk.pools[0].wait(60) == 0
 
 
+@pytest.mark.long
 def test_reload_polls_if_no_inotify_watches_are_left(desk):
     path = desk.write("model.py", TASK)
     limited = (*unshared(), "sh", "-c", 'echo 0 >/proc/sys/user/max_inotify_watches && exec "$@"', "sh")

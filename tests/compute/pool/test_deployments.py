@@ -78,6 +78,7 @@ def test_hooks_context_and_exit_handlers_work_for_every_kind_of_task(desk):
     assert (len(closed), sum(closed), notes.count("atexit")) == (4, 15 + 2 * 3, sum(map(bool, closed)))
 
 
+@pytest.mark.long
 def test_a_bundle_brings_its_hooks_and_a_hanging_exit_handler_does_not_keep_the_pool(desk):
     desk.write("work.py", """
         import atexit, logging, time, penstock
@@ -123,6 +124,7 @@ SETUPS = {
 }
 
 
+@pytest.mark.long_except("nothing")
 @pytest.mark.parametrize("setup", SETUPS)
 def test_each_line_is_shown_once_however_logging_is_configured(desk, setup):
     desk.write("failing.py", FAILING.replace("SETUP", SETUPS[setup]))
@@ -136,6 +138,7 @@ def test_each_line_is_shown_once_however_logging_is_configured(desk, setup):
     assert ["trying wrong" in line for line in jobs[1].describe().lines] == [True, True]
 
 
+@pytest.mark.long
 @pytest.mark.skipif(find_spec("sentry_sdk") is None, reason="`make check` installs sentry-sdk")
 def test_sentry_gets_exceptions_crashes_and_time_limits_and_the_log_level_hides_info(desk):
     events = []
@@ -169,6 +172,7 @@ def test_sentry_gets_exceptions_crashes_and_time_limits_and_the_log_level_hides_
     assert "Timeout" in found["1"]["message"]
 
 
+@pytest.mark.long
 def test_grown_processes_are_replaced_and_jobs_get_the_needs_of_their_task(desk):
     desk.write("leaks.py", """
         import os, penstock
@@ -190,6 +194,7 @@ def test_grown_processes_are_replaced_and_jobs_get_the_needs_of_their_task(desk)
     assert "needs more than this pool has" in job.describe().lines[0]
 
 
+@pytest.mark.long
 def test_an_old_and_a_new_pool_run_all_jobs_side_by_side(desk):
     code = "import penstock\n@penstock.task(queue=QUEUE, max_failures=1)\ndef welcome(user{}): return user"
     desk.write("old.py", code.format("")), desk.write("new.py", code.format(", language='en'"))
@@ -201,6 +206,7 @@ def test_an_old_and_a_new_pool_run_all_jobs_side_by_side(desk):
     assert jobs.results(120) == [1] * 20
 
 
+@pytest.mark.long
 def test_the_probe_tells_a_missing_daemon_from_a_frozen_pool(tmp_path, monkeypatch):
     with restartable_daemon() as daemon:
         desk = Desk(tmp_path, daemon)

@@ -61,12 +61,14 @@ def compare_with_replacement(client, desk):
     assert first["same"] == second["same"]
 
 
+@pytest.mark.long
 def test_the_first_worker_of_a_pool_equals_its_replacement(desk):
     desk.write("probe.py", TASKS)
     desk.pool("--tasks=probe", "--jobs-per-process=1", program=(sys.executable, SCRIPT))
     compare_with_replacement(desk.client, desk)
 
 
+@pytest.mark.long
 def test_up_forks_processes_that_can_be_told_apart(desk):
     desk.write("probe.py", TASKS)
     words = ["--json", "up", "--no-web", "--ranks=1", "--jobs-per-process=1", "--tasks=probe"]
@@ -100,6 +102,7 @@ def test_a_variable_that_the_tasks_module_sets_applies_from_the_start_of_a_worke
     assert len(psutil.Process(desk.pools[0].pid).children()) == 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("words", [("-O", "-m", "penstock"), ("-c", "from penstock.cli.main import main; main()")])
 def test_a_pool_with_options_of_python_or_inside_a_program_does_not_fork(desk, words):
     desk.write("probe.py", TASKS)
@@ -115,6 +118,7 @@ def test_a_module_of_the_project_is_not_hidden_by_one_that_only_the_pool_has_imp
     assert look(desk.client, desk) == 5
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("descriptor", [1, 2])
 def test_a_local_executor_works_in_a_program_with_a_closed_stream(desk, descriptor):
     script = desk.write(

@@ -37,6 +37,7 @@ RIGHT = [
 ]  # fmt: skip
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [{}, {"batch": True}, {"typed": True}], ids=str)
 def test_the_submitter_and_the_log_of_the_job_name_the_option(broker, client, caplog, options):
     for at, (annotation, value) in enumerate(PLAIN + RIGHT):

@@ -27,6 +27,7 @@ def attempts_and_minutes(broker, job):
     return job.describe().attempt, round((broker.now - began).total_seconds() / 60)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("of_queue", "of_job", "expected"),
     [
@@ -58,6 +59,7 @@ def test_declared_options_survive_a_restart_and_hold_for_schedules_priorities_an
     assert jobs[0].describe().due_ms - 1000 * broker.now.timestamp() == pytest.approx(599_000, abs=1000)
 
 
+@pytest.mark.slow
 def test_a_task_does_not_get_the_limit_of_another_task_or_of_its_earlier_version(broker, client):
     def fail():
         raise KeyError
@@ -108,6 +110,7 @@ def fetch(times: int):
     return "fetched"
 
 
+@pytest.mark.slow
 def test_retry_later_is_no_failure_and_ends_with_the_ttl_or_the_limit(broker, client, monkeypatch, caplog):
     monkeypatch.setattr("penstock.compute.dispatch.putting_back.PUT_BACK_MAX", 9)
     job, short = fetch.submit(client, 7), fetch.options(ttl="1m").submit(client, 7)
@@ -120,6 +123,7 @@ def test_retry_later_is_no_failure_and_ends_with_the_ttl_or_the_limit(broker, cl
     assert str(pickle.loads(pickle.dumps(penstock.RetryLater(90)))) == "the task wants to run again in 1m30s"
 
 
+@pytest.mark.slow
 def test_a_job_for_a_newer_task_waits_ten_minutes_for_its_pool(broker, client):
     new = task(queue="mail", name="welcome", max_failures=1)(lambda user, language="en": language)
     old = task(queue="mail", name="welcome", max_failures=1)(lambda user: "old")

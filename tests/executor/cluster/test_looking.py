@@ -54,6 +54,7 @@ def look_at_everything(desk, last):
     assert b"change" in refused.stderr
 
 
+@pytest.mark.long
 def test_the_commands_work_during_and_after_the_script_and_do_not_keep_it_from_running(desk):
     path = desk.write("study.py", SCRIPT)
     with subprocess.Popen([sys.executable, path], cwd=desk.directory, stdout=subprocess.PIPE, text=True) as script:
@@ -94,6 +95,7 @@ def looked(desk):
     return subprocess.run(words, cwd=desk.directory, capture_output=True, text=True).stdout if is_there else ""
 
 
+@pytest.mark.long
 def test_statistics_count_the_saved_part_of_an_interrupted_call_as_useful(desk):
     def wasted(saves):
         desk.python(f"""
@@ -118,6 +120,7 @@ def test_statistics_count_the_saved_part_of_an_interrupted_call_as_useful(desk):
     assert min(stats["seconds"]["max"], stats["slowest"][0]["seconds"]) > 2
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("saves", [True, False])
 def test_the_time_of_a_call_counts_although_its_script_was_killed(desk, saves):
     script = f"""
@@ -143,6 +146,7 @@ def test_looking_at_another_directory_says_which_one_to_give(desk):
     assert "the directory that a script has passed to its executor" in desk.penstock("look", ".", "top", code=1).stderr
 
 
+@pytest.mark.long
 def test_the_time_between_a_crash_and_the_next_run_is_not_counted_as_work(desk):
     script = """
         import os, subprocess, time, penstock

@@ -23,6 +23,7 @@ def solve(values):
 PREPARE = "import numpy as np, solver\nsolver.SCALE = 3\nvalues = np.arange(300_000.0)\n"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("ranks", [2, 3])
 def test_a_function_gives_the_result_and_the_output_that_it_gives_under_mpiexec(desk, ranks):
     desk.write("solver.py", SOLVER)
@@ -44,6 +45,7 @@ print(second)
     assert ("shares the 2 workers" in done.stderr) == (ranks == 3)
 
 
+@pytest.mark.long
 def test_errors_of_any_rank_reach_the_future_and_the_executor_goes_on(desk):
     desk.python("""
         import os, sys, penstock, pytest
@@ -94,6 +96,7 @@ def cubes(comm, jobs):
 """
 
 
+@pytest.mark.long
 def test_a_study_runs_mpi_tasks_and_reuses_them_until_their_code_or_the_file_of_any_rank_changes(desk):
     def run(factor, data):
         desk.write("tasks.py", TASKS.replace("FACTOR", str(factor)).replace("BUNDLE", "False"))
@@ -127,6 +130,7 @@ def test_a_study_runs_mpi_tasks_and_reuses_them_until_their_code_or_the_file_of_
     assert [run(1, 100), run(1, 100), run(1, 2000), run(30, 2000)] == [(2, 40), (0, 1), (2, 1), (2, 40)]
 
 
+@pytest.mark.long
 def test_mpi_tasks_and_functions_bring_their_code_to_a_shared_pool(desk):
     (desk.directory / "elsewhere").mkdir()
     desk.pool("--allow=*", "--ranks=2", cwd="elsewhere")
@@ -147,6 +151,7 @@ def test_mpi_tasks_and_functions_bring_their_code_to_a_shared_pool(desk):
         """)
 
 
+@pytest.mark.long
 def test_a_call_fails_with_the_reason_if_mpi_does_not_start_and_other_calls_go_on(desk):
     desk.write("broken/mpi4py/__init__.py", "raise ImportError('libmpi.so is missing')")
     desk.python(
@@ -162,6 +167,7 @@ def test_a_call_fails_with_the_reason_if_mpi_does_not_start_and_other_calls_go_o
     )
 
 
+@pytest.mark.long
 def test_a_study_notices_the_files_of_mpi_io(desk):
     script = """
         import os, sys, numpy as np, penstock
@@ -187,6 +193,7 @@ def test_a_study_notices_the_files_of_mpi_io(desk):
     assert [each.stdout for each in runs] == ["[2.0, 2.0]\n", "[4.0, 4.0]\n", "[4.0, 4.0]\n"]
 
 
+@pytest.mark.long
 def test_ranks_are_warned_if_they_expect_to_save_their_own_values(desk):
     script = """
         import sys, penstock
@@ -206,6 +213,7 @@ def test_ranks_are_warned_if_they_expect_to_save_their_own_values(desk):
         assert (first, second.count(warning), "cannot identify" in second) == ("", 1, False)
 
 
+@pytest.mark.long
 def test_a_checkpoint_is_dropped_if_a_file_that_another_rank_has_read_has_changed(desk):
     script = """
         import penstock
@@ -257,6 +265,7 @@ def report(): return comm.gather([SCALE * rank, size, role, mine, started, domai
 """
 
 
+@pytest.mark.long
 def test_each_rank_keeps_what_a_module_derives_from_its_communicator(desk):
     desk.write("grid.py", GRID)
     plain = "import grid; grid.SCALE = 3; (it := grid.report()) and print(it)"
@@ -311,6 +320,7 @@ def report(): return comm.gather([sample, mine, mask, low, state, total, part(),
 """
 
 
+@pytest.mark.long
 def test_values_that_depend_on_the_rank_in_hidden_ways_are_kept_in_a_module_and_get_a_warning_in_the_script(desk):
     desk.write("hidden.py", HIDDEN), desk.write("settings.py", "PLACE = None")
     start = "from hidden import OPTIONS, report\ndict.update(OPTIONS, step=2)\n"
@@ -322,6 +332,7 @@ def test_values_that_depend_on_the_rank_in_hidden_ways_are_kept_in_a_module_and_
     assert "uses MPI as a single rank" in desk.python(HIDDEN + call.format("lambda: sample")).stderr
 
 
+@pytest.mark.long
 def test_a_change_that_the_ranks_may_miss_on_import_gets_a_warning(desk):
     desk.write("settings.py", "CELLS = 4")
     desk.write(
@@ -348,6 +359,7 @@ def test_a_change_that_the_ranks_may_miss_on_import_gets_a_warning(desk):
     assert "keeps its own mesh.step" in done.stderr
 
 
+@pytest.mark.long
 def test_a_rank_names_each_value_that_it_replaces_without_a_visible_reason(desk):
     desk.write("launched.py", "import os\nSCALE, NOISE = 1, os.getrandom(8)\ndef read(): return SCALE, NOISE")
     done = desk.python("""
@@ -362,6 +374,7 @@ def test_a_rank_names_each_value_that_it_replaces_without_a_visible_reason(desk)
     assert "SCALE" not in done.stderr
 
 
+@pytest.mark.long
 def test_a_hidden_change_of_a_value_that_each_rank_keeps_gets_a_warning(desk):
     desk.write("grid.py", GRID)
     done = desk.python("""
@@ -376,6 +389,7 @@ def test_a_hidden_change_of_a_value_that_each_rank_keeps_gets_a_warning(desk):
     assert "grid.options" in done.stderr
 
 
+@pytest.mark.long
 def test_each_rank_keeps_the_logging_and_the_variables_that_a_module_derives_from_the_rank(desk):
     module = """
         import logging, os, numpy
@@ -398,6 +412,7 @@ def test_each_rank_keeps_the_logging_and_the_variables_that_a_module_derives_fro
     assert done.stderr.count("replaces its own") == 1
 
 
+@pytest.mark.long
 def test_ranks_run_the_exit_handlers_of_a_module_and_log_as_the_script_says(desk):
     module = """
         import atexit, logging, os
@@ -423,6 +438,7 @@ def test_ranks_run_the_exit_handlers_of_a_module_and_log_as_the_script_says(desk
     assert all(each in done.stderr for each in ("rank 0 works", "rank 1 works", "as rank 0 of 1")), done.stderr
 
 
+@pytest.mark.long
 def test_exit_handlers_get_a_warning_even_if_their_module_does_not_use_mpi_on_import(desk):
     desk.write("report.py", "from atexit import register\nregister(print)")
     desk.write("solver.py", "import report\ndef work(): return 1")
@@ -430,6 +446,7 @@ def test_exit_handlers_get_a_warning_even_if_their_module_does_not_use_mpi_on_im
     assert "as rank 0 of 1" in desk.python(script).stderr
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("save", ["job.save(total)", "job.step('sum', lambda: total)"])
 def test_no_rank_saves_a_value_after_a_signal_has_reached_the_subprocess_of_another_rank(desk, save):
     done = desk.python(f"""
@@ -449,6 +466,7 @@ def test_no_rank_saves_a_value_after_a_signal_has_reached_the_subprocess_of_anot
     assert (done.stdout, "SIGTERM has reached a subprocess" in done.stderr) == ("10\n", True)
 
 
+@pytest.mark.long
 def test_the_exit_of_a_subprocess_does_not_interrupt_compiled_code(desk):
     desk.python("""
         import ctypes, subprocess, penstock
@@ -462,6 +480,7 @@ def test_the_exit_of_a_subprocess_does_not_interrupt_compiled_code(desk):
     """)
 
 
+@pytest.mark.long
 def test_ranks_that_have_cached_a_file_are_replaced_when_it_changes(desk):
     done = desk.python("""
         import functools, pathlib, penstock
@@ -487,6 +506,7 @@ def test_ranks_that_have_cached_a_file_are_replaced_when_it_changes(desk):
     assert done.stdout == "1 2\n2 4\n3 6\n4 8\n"
 
 
+@pytest.mark.long
 def test_an_initializer_can_store_the_rank_in_a_global(desk):
     done = desk.python("""
         import penstock
@@ -502,6 +522,7 @@ def test_an_initializer_can_store_the_rank_in_a_global(desk):
     assert done.stdout == "[0, 1]\n"
 
 
+@pytest.mark.long
 def test_a_file_that_only_another_rank_reads_on_import_counts(desk):
     desk.write("part0", "1")
     desk.write(
@@ -530,6 +551,7 @@ def test_a_file_that_only_another_rank_reads_on_import_counts(desk):
     assert done.stderr.count("1 reused") == 2
 
 
+@pytest.mark.long
 def test_a_first_rank_that_saves_alone_says_what_it_is_waiting_for(desk):
     done = desk.python("""
         import os, sys, time, penstock
@@ -558,6 +580,7 @@ def test_a_first_rank_that_saves_alone_says_what_it_is_waiting_for(desk):
     assert done.stdout == "True\n"
 
 
+@pytest.mark.long
 def test_the_warnings_about_an_mpi_call_are_repeated_when_its_result_is_reused(desk):
     script = """
         import penstock
@@ -583,6 +606,7 @@ def test_a_value_from_a_module_that_reads_the_rank_from_a_variable_gets_a_warnin
     assert "if it depends on PMI_RANK, write parts.PART" in done.stderr
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("logs", ["", "logging.basicConfig(filename='run.log')"])
 def test_the_warnings_of_ranks_appear_once_in_each_run_despite_much_output(desk, logs):
     desk.write("launched.py", "import sys\nPART = sys.modules.get('mpi4py.MPI') is None\ndef read(): return PART")
@@ -605,12 +629,14 @@ def test_the_warnings_of_ranks_appear_once_in_each_run_despite_much_output(desk,
         assert (done.stdout == "", counts) == (is_reused, [1, 1]), done.stderr
 
 
+@pytest.mark.long
 def test_a_value_from_a_function_that_reads_the_rank_from_a_variable_gets_a_warning(desk):
     desk.write("parts.py", "import os\ndef part(): return int(os.environ.get('PMI_RANK', 0))")
     script = "import penstock, parts\nwith penstock.Executor.local(ranks=2) as it: it.submit(abs, parts.part())"
     assert "parts reads PMI_RANK, which the script does not have" in desk.python(script).stderr
 
 
+@pytest.mark.long
 def test_a_script_that_has_not_imported_mpi_is_not_told_that_it_uses_mpi(desk):
     done = desk.python("""
         import sys, penstock

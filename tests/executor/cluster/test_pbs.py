@@ -32,18 +32,21 @@ def path(desk):
     return f"{desk.directory}/bin:{os.environ['PATH']}"
 
 
+@pytest.mark.long
 def test_a_script_on_a_login_node_submits_a_job_that_gets_its_environment(desk, path):
     desk.python(SCRIPT.replace("WORKERS", "10"), PATH=path, DATA_SET="a 'b'")
     assert len([*desk.directory.glob("*.pbs")]) == 1
     assert desk.run(f"{desk.directory}/bin/qselect").stdout == ""
 
 
+@pytest.mark.long
 def test_a_script_in_a_job_starts_a_pool_on_each_node(desk, path):
     job = {"PBS_JOBID": "7.pbs", "PBS_NODEFILE": str(desk.write("nodes", "a\na\nb\nb\n")), "NCPUS": "2"}
     desk.python(SCRIPT.replace("WORKERS", "4"), PATH=path, DATA_SET="a 'b'", **job)
     assert sorted((desk.directory / "nodes-used").read_text().split()) == ["0", "2"]
 
 
+@pytest.mark.long
 def test_calls_import_the_libraries_of_the_setup(desk, path):
     script = """
         import penstock
@@ -69,12 +72,14 @@ def test_calls_import_the_libraries_of_the_setup(desk, path):
     assert (other.stdout, other.stderr.count("another copy of physics")) == ("2\n", 1)
 
 
+@pytest.mark.long
 def test_a_setup_that_selects_another_python_gets_a_warning(desk, path):
     desk.run(sys.executable, "-m", "venv", "--without-pip", "other")
     script = SCRIPT.replace("export FROM", ". other/bin/activate; export FROM").replace("WORKERS", "10")
     assert "other/bin/python, but calls run on" in desk.python(script, PATH=path, DATA_SET="a 'b'").stderr
 
 
+@pytest.mark.long
 def test_results_from_before_a_setup_was_added_get_a_warning(desk, path):
     script = """
         import penstock
@@ -90,6 +95,7 @@ def test_results_from_before_a_setup_was_added_get_a_warning(desk, path):
         assert "cannot see" not in printed
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not shutil.which("modulecmd"), reason="Environment Modules is not installed")
 def test_results_follow_the_scripts_and_modules_that_a_setup_really_loads(desk, path):
     setup = "set -u; mkdir -p site; cd $_; . ./main.sh; cd .."
@@ -118,6 +124,7 @@ def test_results_follow_the_scripts_and_modules_that_a_setup_really_loads(desk, 
     assert "cannot see all inputs of `setup`" in done.stderr
 
 
+@pytest.mark.long
 def test_a_copy_of_a_project_checks_its_own_setup_files(desk, path):
     script = """
         import os, penstock
@@ -139,6 +146,7 @@ def test_a_copy_of_a_project_checks_its_own_setup_files(desk, path):
     assert run("copy").stdout == "b\n"
 
 
+@pytest.mark.long
 def test_a_variable_that_the_script_changes_overrides_the_setup_and_a_cut_line_says_so(desk, path):
     script = """
         import os, penstock
@@ -154,6 +162,7 @@ def test_a_variable_that_the_script_changes_overrides_the_setup_and_a_cut_line_s
     assert "both the script and `setup` set TOL" in done.stderr
 
 
+@pytest.mark.long
 def test_a_variable_that_both_the_script_and_a_tool_of_the_setup_set_gets_a_warning_in_each_run(desk, path):
     desk.write("bin/tool", "#!/bin/sh\necho export TOL=9 'SOLVER_PATH=/tool:$SOLVER_PATH' 'MESH_PATH=/tool:$MESH_PATH'")
     script = """
@@ -173,6 +182,7 @@ def test_a_variable_that_both_the_script_and_a_tool_of_the_setup_set_gets_a_warn
         assert "lose what `setup` has added to MESH_PATH" in printed
 
 
+@pytest.mark.long
 def test_the_script_hears_of_an_exit_handler_that_a_node_cuts_off(desk, path):
     script = """
         import atexit, time, penstock
@@ -185,6 +195,7 @@ def test_the_script_hears_of_an_exit_handler_that_a_node_cuts_off(desk, path):
     assert "its output may be incomplete" in desk.python(script, PATH=path).stderr
 
 
+@pytest.mark.long
 def test_the_number_of_all_ranks_counts_for_reuse(desk, path):
     done = desk.python(
         """
@@ -205,6 +216,7 @@ def test_the_number_of_all_ranks_counts_for_reuse(desk, path):
     assert (done.stderr.count("2 reused"), done.stderr.count("the 2 ranks of one allocation")) == (1, 1)
 
 
+@pytest.mark.long
 def test_only_the_exception_of_a_failed_call_names_the_log(desk, path):
     script = """
         import subprocess, penstock
@@ -230,6 +242,7 @@ def test_a_job_uses_its_ncpus_and_names_the_settings_that_it_ignores(desk, path)
     assert "only on a login node: cpus, options" in printed
 
 
+@pytest.mark.long
 def test_a_pool_that_dies_is_replaced_although_pbsdsh_reports_success(desk, path):
     desk.write("bin/pbsdsh", '#!/bin/sh\nshift 3\n"$@"\nexit 0\n')
     script = """

@@ -8,6 +8,7 @@ from penstock.capture.inputs.record import JOB_SIZE
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.long_except("logging.basicConfig()-1")
 @pytest.mark.parametrize(
     ("statement", "count"),
     [
@@ -47,6 +48,7 @@ def test_a_launcher_without_a_number_is_found_in_commands_and_scripts(tmp_path, 
     assert found == [is_unsized] * 2
 
 
+@pytest.mark.long
 def test_a_call_that_expects_the_whole_batch_job_gets_a_warning_there(desk):
     script = """
         import os, penstock
@@ -59,6 +61,7 @@ def test_a_call_that_expects_the_whole_batch_job_gets_a_warning_there(desk):
     assert [it.stderr.count("does not get the whole batch job") for it in runs] == [0, 1, 1, 1]
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_result_has_a_warning_if_its_solver_went_on_after_a_signal(desk):
     script = """

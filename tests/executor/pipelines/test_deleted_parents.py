@@ -32,6 +32,7 @@ def load(client, queue, result, **options):
     return job
 
 
+@pytest.mark.long_except("today")
 @pytest.mark.parametrize("version", ["today", "0.5.0"])
 def test_a_running_or_waiting_child_cannot_read_a_deleted_parent(desk, tmp_path, version):
     client, source = desk.client, f"{desk.queue}-load"
@@ -51,6 +52,7 @@ def test_a_running_or_waiting_child_cannot_read_a_deleted_parent(desk, tmp_path,
     assert client.submit(desk.queue, {"data": new}).result(LIMIT_S) == ["new", "new"]
 
 
+@pytest.mark.long
 def test_an_import_keeps_handles_parents_and_held_results(tmp_path):
     with restartable_daemon() as daemon:
         desk = Desk(tmp_path, daemon)

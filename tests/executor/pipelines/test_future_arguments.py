@@ -62,6 +62,7 @@ EXECUTORS = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", EXECUTORS)
 def test_a_pipeline_gives_the_results_of_plain_calls(desk, kind):
     if kind == "shared":
@@ -116,6 +117,7 @@ def test_the_last_call_raises_the_first_exception_and_misplaced_futures_are_refu
     """)
 
 
+@pytest.mark.long
 def test_intermediate_results_do_not_pass_through_the_program_and_do_not_stay_on_disk(desk):
     (temporary := desk.directory / "tmp").mkdir()
     desk.python(
@@ -151,6 +153,7 @@ def test_intermediate_results_do_not_pass_through_the_program_and_do_not_stay_on
     )
 
 
+@pytest.mark.long
 def test_a_study_runs_only_the_stages_that_a_change_reaches(desk):
     script = """
         import pathlib, penstock
@@ -198,6 +201,7 @@ def test_a_study_runs_only_the_stages_that_a_change_reaches(desk):
     assert (value, [name for name in runs if name != "load"]) == (600, ["combine", "fit", "prepare"])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("home", ["script", "module"])
 def test_the_version_of_a_parent_does_not_hide_an_edit_of_the_class_of_its_result(desk, home):
     def run(factor, comment):
@@ -225,6 +229,7 @@ with penstock.Executor.local("study", max_workers=1) as executor:
     assert [run(2, "a"), run(2, "b"), run(300, "b")] == [["fit", "predict", "2"], ["2"], ["predict", "300"]]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("lookup", ["Base.__subclasses__()[0]", "globals()['Model']"])
 def test_a_versioned_parent_may_find_the_class_of_its_result_at_run_time(desk, lookup):
     def run(factor):
@@ -247,6 +252,7 @@ def test_a_versioned_parent_may_find_the_class_of_its_result_at_run_time(desk, l
     assert [run(2), run(2), run(300)] == ["2", "2", "300"]
 
 
+@pytest.mark.long
 def test_a_study_tells_one_future_given_twice_from_two_futures_with_equal_results(desk):
     desk.python("""
         import penstock
@@ -262,6 +268,7 @@ def test_a_study_tells_one_future_given_twice_from_two_futures_with_equal_result
     """)
 
 
+@pytest.mark.long
 def test_progress_counts_done_failed_and_reused_calls(desk):
     done = desk.python("""
         import penstock

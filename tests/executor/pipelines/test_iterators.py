@@ -11,6 +11,7 @@ def child(value=None):
     return value
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("form", [list, iter])
 def test_every_job_waits_for_its_parents(broker, form):
     client = broker.connect()

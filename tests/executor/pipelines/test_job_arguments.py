@@ -62,6 +62,7 @@ def lab(desk):
     return desk
 
 
+@pytest.mark.long
 def test_a_pipeline_of_tasks_finishes_after_its_program_and_keeps_the_types(lab):
     lab.write("b", "2")
     lab.python(START + SUBMIT)
@@ -92,6 +93,7 @@ else:
     )
 
 
+@pytest.mark.long
 def test_the_last_stage_shows_the_first_error_and_one_retry_repairs_the_pipeline(lab):
     lab.pool("--tasks=stages", "--no-mpi")
     lab.python(
@@ -119,6 +121,7 @@ for job, kind in ((last, penstock.JobFailed), (after, penstock.JobCancelled)):
     assert lab.client.describe(lab.queue).next == 10
 
 
+@pytest.mark.long
 def test_a_retry_changes_nothing_if_it_needs_a_job_that_was_cancelled_by_hand(lab):
     lab.pool("--tasks=stages", "--no-mpi")
     done = lab.python(
@@ -160,6 +163,7 @@ print(jobs, client)
         assert window.await_end() == 0
 
 
+@pytest.mark.long
 def test_mpi_tasks_take_jobs_as_arguments(desk):
     desk.write(
         "wide.py",

@@ -83,6 +83,7 @@ class Model:
         return values, runnable
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 12))])
 def test_a_random_graph_gives_the_results_of_plain_calls_and_runs_only_what_it_must(tmp_path, seed):
     model, written, perhaps = Model(seed), {}, set()

@@ -40,6 +40,7 @@ def test_rights_limit_the_arguments_the_first_error_and_the_retry_of_a_pipeline(
             assert admin.job(last.id).retry().id == "total/1"
 
 
+@pytest.mark.long
 def test_only_readers_see_the_parameters_of_a_call():
     with PrivateDaemon("[security]\nauth = true\n") as daemon:
         token = node_token(daemon.data, daemon.data / KEY_FILE)

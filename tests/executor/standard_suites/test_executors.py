@@ -25,6 +25,7 @@ RANKS = 5
 ROUNDS = 3  # these tests sleep for fractions of a second, so a busy machine may fail some of them once
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("project", "folder", "words"),
@@ -46,6 +47,7 @@ def test_the_tests_of_other_executors_pass(project: str, folder: str, words: lis
         run_until_passed(command, found[-1] / folder, environment)
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("project", "part"),

@@ -67,6 +67,7 @@ EXECUTORS = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", EXECUTORS)
 def test_large_values_arrive_as_with_the_standard_executor(desk, kind):
     if kind == "shared":
@@ -74,6 +75,7 @@ def test_large_values_arrive_as_with_the_standard_executor(desk, kind):
     desk.python(ARRAYS.replace("EXECUTOR", EXECUTORS[kind]).replace("RUNS", "2" if kind == "study" else "1"))
 
 
+@pytest.mark.long
 def test_a_local_call_takes_and_returns_more_than_a_message_holds_and_its_result_outlives_the_executor(desk):
     (temporary := desk.directory / ("long-name-" * 12)).mkdir()
     desk.python(
@@ -94,6 +96,7 @@ def test_a_local_call_takes_and_returns_more_than_a_message_holds_and_its_result
     assert [*temporary.iterdir()] == []
 
 
+@pytest.mark.long
 def test_streams_pass_through_a_small_disk_and_a_result_that_cannot_fit_fails(desk):
     with small_disk(desk.directory / "disk", 200 << 20) as disk:
         desk.python(
@@ -153,6 +156,7 @@ def large_files(directory):
     return [path for path in directory.rglob("values/*") if path.stat().st_size >= 3_000_000]
 
 
+@pytest.mark.long
 def test_a_study_stores_an_input_once_and_prune_frees_its_values(desk):
     assert [run_study(desk, calls) for calls in (1, 2, 3)] == [1, 1, 1]
     assert len(large_files(desk.directory / "study")) in (3, 4)  # The input may be gone, because no job needs it.
@@ -160,6 +164,7 @@ def test_a_study_stores_an_input_once_and_prune_frees_its_values(desk):
     wait_until(lambda: desk.penstock(*prune) and not large_files(desk.directory / "study"), "prune deletes the files")
 
 
+@pytest.mark.long
 def test_a_study_never_returns_a_damaged_or_shortened_result(desk):
     run_study(desk, 1)
     for damage, codes in ((lambda data: data[:-1], [0]), (lambda data: data[:99] + b"wrong" + data[104:], [1, 0])):
@@ -170,6 +175,7 @@ def test_a_study_never_returns_a_damaged_or_shortened_result(desk):
         assert not orphan.exists()
 
 
+@pytest.mark.long
 def test_the_backup_of_a_study_has_its_values(desk):
     run_study(desk, 2)
     (data,) = {path.parents[1] for path in large_files(desk.directory / "study")}
@@ -180,6 +186,7 @@ def test_the_backup_of_a_study_has_its_values(desk):
     assert run_study(desk, 2, "copy") == 0
 
 
+@pytest.mark.long
 def test_an_exception_with_large_data_keeps_its_class_and_its_data(desk):
     desk.python("""
         import json, pickle, subprocess, numpy as np, penstock

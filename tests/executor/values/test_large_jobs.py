@@ -57,6 +57,7 @@ def lab(tmp_path):
         desk.close()
 
 
+@pytest.mark.long
 def test_tasks_take_save_and_return_values_that_no_message_holds(lab):
     lab.pool("--tasks=tasks", "--no-mpi")
     lab.python(
@@ -89,6 +90,7 @@ assert client.describe(QUEUE).next == before + 1
     )
 
 
+@pytest.mark.long
 def test_a_restart_a_restore_and_an_import_keep_results_and_the_arguments_of_dead_jobs(lab):
     lab.pool("--tasks=tasks", "--no-mpi")
     lab.python(
@@ -120,6 +122,7 @@ assert np.array_equal(client.job(QUEUE + "/1").retry().result(60)["array"], 2 * 
         lab.python(START + check)
 
 
+@pytest.mark.long
 def test_a_service_stores_its_code_again_after_a_restore(lab):
     lab.write("model.py", "import penstock\n@penstock.task(queue=QUEUE, bundle=True)\ndef one():\n    return 1\n")
     lab.penstock("backup", "copy", "--data", str(lab.daemon.data))
@@ -143,6 +146,7 @@ def test_a_service_stores_its_code_again_after_a_restore(lab):
         assert process.communicate("\n", timeout=100)[0] == "1\n"
 
 
+@pytest.mark.long
 def test_deleting_a_queue_frees_its_values(lab):
     lab.python(START + "for _ in range(3): tasks.double.enqueue(array)")
 
@@ -157,6 +161,7 @@ def test_deleting_a_queue_frees_its_values(lab):
     wait_until(lambda: parts() == 0, "the value is deleted")
 
 
+@pytest.mark.long
 def test_all_ranks_of_an_mpi_job_get_a_large_argument(lab):
     lab.write(
         "wide.py",
@@ -173,6 +178,7 @@ def test_all_ranks_of_an_mpi_job_get_a_large_argument(lab):
     lab.python(START + "import wide\nassert np.array_equal(wide.summed.enqueue(array).result(60), 2 * array + 1)")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("old", ["program", "pool", "broker"])
 def test_values_that_0_4_0_carried_still_reach_and_come_from_it(tmp_path, old):
     release, daemon = unpack_release(tmp_path / "old", FOURTH), PrivateDaemon()
@@ -195,6 +201,7 @@ with penstock.Executor(queue=QUEUE, pickled_results=True) as executor:
             desk.close()
 
 
+@pytest.mark.long
 def test_plain_consumers_get_bodies_and_results_that_no_message_holds(lab):
     lab.client.create_queue("results")
     lab.client.configure(lab.queue, result_queue="results")
@@ -214,6 +221,7 @@ tasks.ones.enqueue(700_000)
         assert consumer.receive(timeout=60).arguments.sum() == 700_000
 
 
+@pytest.mark.long
 def test_a_table_of_results_has_large_arguments_if_the_queue_keeps_them(lab):
     lab.client.configure(lab.queue, max_kept_arguments="2MiB")
     lab.pool("--tasks=tasks", "--no-mpi")

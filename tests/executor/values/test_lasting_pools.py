@@ -42,6 +42,7 @@ def work(size=0, waits=False):
 """
 
 
+@pytest.mark.long
 def test_the_arguments_of_finished_calls_are_deleted_and_a_full_disk_fails_no_call(desk):
     log = desk.pool("--allow=*", "--no-mpi")
     desk.python(CALLS)
@@ -62,6 +63,7 @@ def test_a_pool_serves_a_queue_that_returns_with_the_options_of_its_task(desk):
         assert (job.status(), job.describe().attempt) == ("dead", 2)
 
 
+@pytest.mark.long
 def test_health_names_the_job_whose_large_result_waits_for_room(tmp_path):
     settings = '[storage]\nmap_size = "64MiB"\nmax_value = "100MiB"\n'
     with PrivateDaemon(settings) as daemon, closing(Desk(tmp_path, daemon)) as desk:

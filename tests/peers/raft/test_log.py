@@ -48,6 +48,7 @@ moves = st.lists(
 )
 
 
+@pytest.mark.slow
 @given(moves, st.sampled_from((0, 1500, 1 << 20)))
 def test_the_log_equals_a_list_with_a_floor_whatever_is_cached(
     moves: list[tuple[str, int, int]], cache_bytes: int

@@ -2,6 +2,7 @@
 
 from itertools import combinations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -10,6 +11,7 @@ from penstock.peers.raft import quorum
 voters_and = st.lists(st.integers(1, 9), min_size=1, max_size=7, unique=True)
 
 
+@pytest.mark.slow
 @given(voters_and, st.dictionaries(st.integers(1, 12), st.integers(0, 6)))
 def test_reached_is_the_highest_number_that_every_member_of_some_majority_has(
     voters: list[int], numbers: dict[int, int]
@@ -18,6 +20,7 @@ def test_reached_is_the_highest_number_that_every_member_of_some_majority_has(
     assert quorum.reached(voters, numbers) == max(min(numbers.get(v, 0) for v in majority) for majority in majorities)
 
 
+@pytest.mark.slow
 @given(voters_and, st.dictionaries(st.integers(1, 12), st.booleans()))
 def test_a_vote_is_decided_when_no_missing_vote_can_change_it(voters: list[int], votes: dict[int, bool]) -> None:
     open_votes = sum(1 for voter in voters if voter not in votes)
@@ -26,6 +29,7 @@ def test_a_vote_is_decided_when_no_missing_vote_can_change_it(voters: list[int],
     assert quorum.decided(voters, votes) == (outcomes.pop() if len(outcomes) == 1 else None)
 
 
+@pytest.mark.slow
 @given(voters_and)
 def test_two_majorities_share_a_node_even_if_one_voter_was_added_or_removed(voters: list[int]) -> None:
     for other in ([*voters, 10], voters[1:]):
