@@ -125,7 +125,11 @@ def _play(world: World, feature: str) -> int:
     _shorten_log(world)
     world.run_until(STORM_MS)
     nemesis.stop()
+    if not world.checks.thinned:  # The storm has let only a few entries through.
+        _shorten_log(world, retained=5, between_checkpoints=7)
     recovery_ms = _recover(world)
+    if not world.checks.thinned:  # Let the clients do some work on the nodes that have recovered.
+        world.run_until(world.now_ms + CALM_MS)
     world.is_ending = True
     for client in world.clients:
         world.at(world.now_ms + 1, client.wake)
@@ -144,10 +148,10 @@ def _draw_features(world: World) -> list[Feature]:
     return [first, *(other for other in others if other is not first)]
 
 
-def _shorten_log(world: World) -> None:
+def _shorten_log(world: World, retained: int = 60, between_checkpoints: int = 40) -> None:
     """Let the log's floor rise, because only entries below it are thinned. `_tight` restores the limit."""
-    checkpoint_policy.RETAIN_ENTRIES = min(checkpoint_policy.RETAIN_ENTRIES, 60)
-    world.limits.checkpoint_entries = min(world.limits.checkpoint_entries, 40)
+    checkpoint_policy.RETAIN_ENTRIES = min(checkpoint_policy.RETAIN_ENTRIES, retained)
+    world.limits.checkpoint_entries = min(world.limits.checkpoint_entries, between_checkpoints)
     for host in world.hosts.values():
         world.operators.change_limits(host)
 

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 
 COMMON, MERGING, THINNING = "every seed", "merging", "thinning"  # They count like the features of `features/`.
-TRIES_MIN = 20  # A request that was tried less often may have failed by chance.
+TRIES_MIN = 100  # A request that was tried less often may have failed by chance.
 
 
 @dataclass

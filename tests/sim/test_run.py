@@ -49,10 +49,10 @@ def test_a_long_run_fails_if_a_feature_or_one_of_its_requests_never_succeeded(ca
     tally = Tally()
     for feature in COUNTED:
         tally.count(feature, "append", feature != "tenants")
-    for _ in range(30):
+    for _ in range(100):
         tally.count("seeks", "group_seek to latest", False)
     assert report_features(tally, 99)
-    assert "  seeks: append 1/1, group_seek to latest 0/30\n" in capsys.readouterr().out
+    assert "  seeks: append 1/1, group_seek to latest 0/100\n" in capsys.readouterr().out
     assert not report_features(tally, 100)
     assert capsys.readouterr().out.endswith(": tenants, group_seek to latest in seeks\n")
     tally.count("tenants", "append", True)

@@ -23,3 +23,14 @@ def test_survivors_outlast_thinning() -> None:
     outcome = run(0, "survivors")
     assert outcome.fault is None, f"\n{outcome.story}\n{outcome.fault}"
     assert outcome.thinned > 0
+
+
+@pytest.mark.slow
+def test_every_kind_of_seek_succeeds() -> None:
+    missing = {("seeks", f"group_seek to {start}") for start in ("earliest", "latest", "offset")}
+    for seed in range(6, 76, 7):  # These seeds start with one node, which makes them quick.
+        outcome = run(seed, "seeks")
+        assert outcome.fault is None, f"\n{outcome.story}\n{outcome.fault}"
+        if not (missing := missing - outcome.tally.succeeded.keys()):
+            break
+    assert not missing

@@ -135,6 +135,25 @@ class Producer(Client):
         self.ask("append", {"queue": queue, "count": len(ids)}, done, pack_payload([id.encode() for id in ids]))
 
 
+class Archivist(Client):
+    """Publishes one batch to a topic that keeps only its last message, so that every seed has an entry to thin."""
+
+    def __init__(self, world: World, name: str) -> None:
+        super().__init__(world, name)
+        self._is_done = False
+
+    def act(self, now_ms: int) -> int:
+        if not (self._is_done or self.under_way or self.world.is_ending):
+            topic = {"name": "archive", "kind": "topic", "options": {"retention_messages": 1}}
+            self.ask("create", topic, lambda request: None)
+            bodies = [f"archive/{self.name}/{at}".encode() for at in range(6)]
+            self.ask("append", {"queue": "archive", "count": len(bodies)}, self._published, pack_payload(bodies))
+        return LATER_MS
+
+    def _published(self, request: Request) -> None:
+        self._is_done = request.error is None
+
+
 class Consumer(Holding):
     """Takes messages and does with them whatever a consumer may do, forgetting some of them."""
 
@@ -248,5 +267,5 @@ class Guest(Client):
 
 
 WORKLOADS: tuple[type[Client], ...] = (
-    Founder, Reader, Reader, Producer, Producer, Consumer, Consumer, Worker, Worker, Billing, Audit, Watcher, Guest,
+    Founder, Archivist, Reader, Reader, Producer, Producer, Consumer, Consumer, Worker, Worker, Billing, Audit, Watcher, Guest,
 )  # fmt: skip
