@@ -38,7 +38,7 @@ demo: $(PACKAGE) ## Compute forecasts on MPI ranks while the primary of three no
 	@$(BIN)/penstock demo forecast --failover --jobs 20000
 
 # Two processes take one half each. On a machine with many cores, `make test JOBS=8` uses pytest-xdist instead.
-HALF := tests/alloc tests/broker tests/client tests/common tests/peers tests/protocol tests/sim
+HALF := tests/alloc tests/broker tests/client tests/common tests/peers tests/protocol
 test: $(TESTS) ## Run the quick tests, in about a minute.
 ifeq ($(origin JOBS),command line)
 	$(PYTEST) --tier quick
@@ -55,12 +55,13 @@ check: lint types imports docs test test-slow ## Run everything that continuous 
 
 # These tests often wait for other processes, so two cores can run more of them at once.
 test-slow: JOBS := 4
-test-slow: install-all ## Run the tests marked `slow`, in about 20 minutes: [ONLY=tests/executor].
+test-slow: install-all ## Run the tests marked `slow`, in under 20 minutes on two cores: [ONLY=tests/executor].
 	$(PYTEST) --tier slow --durations 10 $(ONLY)
 
 test-long: JOBS := 3
 test-long: install-all $(LONG) $(if $(ONLY),,types-macos) ## Run the tests marked `long`, which `make check` leaves out: [ONLY=tests/executor].
-	$(PYTEST) $(ENDLESS) --tier long --durations 10 $(ONLY)
+	$(PYTEST) $(ENDLESS) --tier long --durations 10 $(ONLY) || \
+		{ code=$$?; test $$code != 5 || echo "There are no long tests here. $(BIN)/pytest PATH runs all tests of a path." >&2; exit $$code; }
 
 test-celery: $(SOURCES)/.celery ## Run Celery's own integration tests for tasks and canvas. They need redis-server.
 	@$(INSTALL) "redis>=5"
@@ -76,7 +77,7 @@ lint: $(READY) ## Check the style of all code with ruff.
 types: $(READY) ## Check the types of the source with mypy.
 	$(BIN)/mypy --platform linux
 
-types-macos: $(READY) ## Check the types for macOS. `make test-long` includes this check.
+types-macos: $(READY) ## Check the types for macOS. `make test-long` without ONLY includes this check.
 	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin
 
 imports: $(READY) ## Check that each directory imports only from those below it.

@@ -75,7 +75,7 @@ before = set(sys.modules)
 from penstock.client import Client, connect
 pathlib.Path({str(report)!r}).write_text(" ".join(set(sys.modules) - before))
 """
-    process = command_line._processes.Process(target=exec, args=(code, {}))
+    process = command_line.PROCESSES.Process(target=exec, args=(code, {}))
     process.start()
     process.join(60)
     assert report.read_text() == ""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import multiprocessing
 import shutil
 import subprocess
 from collections.abc import Iterator, Sequence
@@ -12,6 +11,7 @@ from random import Random
 
 from faults.cluster import NODES, Cluster
 from faults.workers import TESTS, daemon_at
+from kit.command_line import PROCESSES
 from kit.waiting import wait_for_log, wait_until
 
 import penstock
@@ -25,9 +25,6 @@ from powercut.history import LOG, History
 SETTINGS = "[limits]\ncheckpoint_entries = 40\n"
 COMPILER = "cc"
 COMPILE = (COMPILER, "-shared", "-fPIC", "-O2", "-o")
-# Images are served by forks of a process that has imported everything: 100 starts of Python would take minutes.
-PROCESSES = multiprocessing.get_context("forkserver")
-PROCESSES.set_forkserver_preload(["penstock.broker.daemon.loop"])
 
 
 def make_recorder(folder: Path) -> Path:
@@ -94,6 +91,7 @@ class Recording:
 def served(nodes: Sequence[PrivateDaemon]) -> Iterator[list[str]]:
     """Brokers that start on the present data of `nodes`."""
     processes = [
+        # Images are served by forks of a process that has imported everything: 100 starts of Python would take minutes.
         PROCESSES.Process(target=image.serve, args=(daemon.folder, daemon.data, daemon.listen)) for daemon in nodes
     ]
     logs = [daemon.folder / image.LOG_FILE for daemon in nodes]

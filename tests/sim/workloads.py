@@ -267,5 +267,6 @@ class Guest(Client):
 
 
 WORKLOADS: tuple[type[Client], ...] = (
-    Founder, Archivist, Reader, Reader, Producer, Producer, Consumer, Consumer, Worker, Worker, Billing, Audit, Watcher, Guest,
+    Founder, Archivist, Reader, Reader, Producer, Producer, Consumer, Consumer, Worker, Worker, Billing, Audit,
+    Watcher, Guest,
 )  # fmt: skip
