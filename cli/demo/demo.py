@@ -110,6 +110,8 @@ def _run_with_failover(jobs: int, ranks: int, series: Path | None) -> tuple[Demo
     with PrivateCluster(3, '[limits]\nreconnect_timeout = "50s"\n') as cluster, connect(cluster.endpoints) as client:
         output.note(f"Three nodes have started, and have elected node {client.cluster().primary} as the primary.")
         output.note(f"A pool of {ranks} MPI {'rank' if ranks == 1 else 'ranks'} now computes {jobs:,} forecasts.")
+        # Without this limit, the count of finished jobs could jump far beyond the middle.
+        client.create_queue(QUEUE, max_leased=max(ranks, jobs // 20))
 
         def kill_halfway(done: int, failed: int, total: int) -> None:
             if not facts and done + failed >= total // 2:
