@@ -21,6 +21,7 @@ from .connection import operations
 from .connection.base_connection import BaseConnection, Consistency
 from .connection.queue_ref import QueueRef
 from .connection.steps import Steps
+from .jobs.array_order import warn_of_fortran_order
 from .jobs.call import call
 from .jobs.commands import COMMANDS_QUEUE, command_job
 from .jobs.functions import function_job
@@ -360,6 +361,8 @@ class BaseClient(Generic[P, C, M, J, A, S, W, U]):
         if spec.source is None and contains(many_args, Handle):
             many_args, inputs = zip(*map(with_references, many_args), strict=True)
             spec = spec.with_inputs(inputs)
+        if spec.source is None and spec.uses_mpi:
+            warn_of_fortran_order(spec.task or spec.queue, many_args)
         packed = [*map(values.pack, many_args)]
         jobs = yield from self._submit_packed(spec, packed)
         if gather is not None:

@@ -29,6 +29,7 @@ from ...protocol.option_hints import use_instead
 from ..types.checks import is_frame, several
 from ..types.headers import Header, one_header, with_own
 from ..types.message_options import EACH, pack_batch, parents_of
+from .array_order import warn_of_fortran_order
 from .context import hooks, run_hooks
 from .inputs import Handle, Inputs, Source, contains, with_references
 from .support import ARRAY, CALL, JOB, OUTBOX, SCHEDULE, check_support
@@ -136,6 +137,8 @@ class JobSpec(NamedTuple):
                 raise InvalidArgument(f"job {len(bodies)} of {len(calls)}: {error.message}", error.hint) from error
             bodies.append(body)
             headers |= own
+        if "ranks" in self.features:
+            warn_of_fortran_order(str(self), bodies)
         spec = self.with_headers(headers)
         return spec.with_inputs(inputs) if has_inputs else spec, bodies
 
@@ -152,6 +155,8 @@ class JobSpec(NamedTuple):
         if check and {*map(type, rows)} == {dict} and not contains(rows, Handle):
             with suppress(InvalidArgument):  # The slower way below names the job that is wrong.
                 deque(map(check, rows[1:]), maxlen=0)
+                if "ranks" in self.features:
+                    warn_of_fortran_order(str(self), rows)
                 return self.for_calls([((), rows[0])], is_written=False)[0], [*rows]
         return self.for_calls([((), row) for row in rows], signature is not None, is_written=False)
 
@@ -259,6 +264,8 @@ def job_for(destination: str, queue: Any, args: Any, task: Any, options: Mapping
         spec = spec.with_inputs([inputs])
     if spec.inputs and destination == SCHEDULE:
         raise InvalidArgument("the arguments of a schedule cannot have jobs", "pass their results instead")
+    if spec.source is None and "ranks" in options and spec.uses_mpi:
+        warn_of_fortran_order(spec.task or spec.queue, [args])
     return spec, values.pack(args)
 
 

@@ -288,8 +288,8 @@ class CurrentJob:
         The next attempt finds the state in `saved`. In a collective job, all ranks must call `save`, and the first
         rank's value is stored. You get a warning if another rank passes a different value than that or `None`.
 
-        The state is not pickled, so a `Counter` comes back as a `dict`, and a `numpy.float32` as a `float`. To
-        keep all types, save `pickle.dumps(state)`.
+        The state is not pickled, so a `Counter` comes back as a `dict`, and a `numpy.float32` as a `float`.
+        Arrays come back in C order. To keep all types and orders, save `pickle.dumps(state)`.
 
         Args:
             state: Any value that a job can return.

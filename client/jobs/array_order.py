@@ -1,0 +1,41 @@
+"""Warns about arrays that lose their Fortran order on the way to MPI ranks.
+
+Arrays always arrive in C order, and released programs rely on that. NumPy hides the difference, but MPI's buffers and
+compiled code see only the memory, and would read such an array transposed.
+"""
+
+from __future__ import annotations
+
+import gc
+import sys
+from collections.abc import Sequence
+from typing import Any, Final
+
+from ...common.warnings import warn_once
+
+LEVELS_MAX: Final = 32  # This ends the search in a list that contains itself.
+
+
+def warn_of_fortran_order(task: str, arguments: Sequence[Any]) -> None:
+    """Warn once for each task if the arguments of its jobs contain an array that is in Fortran order only."""
+    array_type = getattr(sys.modules.get("numpy"), "ndarray", None)
+    if array_type is not None and _has_fortran_order(arguments, array_type):
+        warn_once(
+            f"task {task}: an array in Fortran order arrives in C order, so MPI calls such as Bcast and compiled code "
+            "may read it transposed: call numpy.asfortranarray(array) in the task if it needs that order, and submit "
+            "numpy.ascontiguousarray(array) to avoid this warning"
+        )
+
+
+def _has_fortran_order(level: Sequence[Any], array_type: Any) -> bool:
+    """Search a whole level of nesting at a time, because there may be a million jobs."""
+    for _ in range(LEVELS_MAX):
+        types = {*map(type, level)}
+        arrays = {kind for kind in types if issubclass(kind, array_type)}
+        if arrays and any(value.flags.fnc for value in level if type(value) in arrays):
+            return True
+        containers = {kind for kind in types if issubclass(kind, list | tuple | dict)}
+        if not containers:
+            break
+        level = gc.get_referents(*{id(value): value for value in level if type(value) in containers}.values())
+    return False
