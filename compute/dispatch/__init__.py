@@ -6,6 +6,7 @@ All of this code runs in the supervisor process. It starts no processes and open
 |---|---|
 | `job_dispatcher.py` | makes the decisions, using the other modules |
 | `intake.py` | selects the leased jobs that the pool can run |
+| `culprits.py` | lets a job retry alone if it has made a batch fail |
 | `chunks.py`, `concurrent_load.py` | choose which ranks get which jobs next |
 | `wide_jobs.py`, `mpi_rules.py` | do the same for jobs that need several ranks |
 | `placement.py` | computes how many ranks a job occupies |

@@ -63,10 +63,12 @@ class ChunkScheduler:
         shape: Shape = ONE_RANK,
         limit_s: float | None = None,
         process: ProcessKind = OWN_CODE,
+        single: bool = False,
     ) -> None:
         """Add `count` jobs, with a total size of `size_bytes`, to the waiting list. `limit_s` is their time limit."""
         each_s = inf if limit_s is None else limit_s
-        self._waiting.add(Waiting(batch, kind, 0, count, size_bytes / count, now_ms, shape, each_s, process=process))
+        jobs = Waiting(batch, kind, 0, count, size_bytes / count, now_ms, shape, each_s, single, process=process)
+        self._waiting.add(jobs)
 
     def put_ahead(self, was_returned: Callable[[Span], bool]) -> None:
         """Let waiting single-rank jobs that have been returned to the queue before start ahead of newer wide jobs.
@@ -76,12 +78,12 @@ class ChunkScheduler:
         for each in self._waiting.narrow if self._waiting.wide else ():
             each.was_returned = was_returned(Span(each.batch, each.first, each.count))
 
-    def take_joinable(self, kind: str, limit_s: float | None) -> Waiting | None:
+    def take_joinable(self, kind: str, may_join: Callable[[int], bool]) -> Waiting | None:
         """Remove and return the newest waiting jobs, if new jobs of this `kind` may join them in one MPI batch.
 
         `kind` identifies a task and its resource needs. `WaitingJobs.take_joinable` lists the conditions.
         """
-        return self._waiting.take_joinable(kind, inf if limit_s is None else limit_s)
+        return self._waiting.take_joinable(kind, may_join)
 
     @property
     def waiting(self) -> int:

@@ -29,6 +29,13 @@ class Group(NamedTuple):
     needs: Needs = NOTHING
     process: ProcessKind = OWN_CODE
     target: str = ""  # For MPI jobs that bring their code, a string that differs between their functions.
+    tenant: str | None = None  # See `JobSpec`.
+    batch_max: int = 0  # The number in the task's `batch`, or 0.
+    is_culprit: bool = False  # Whether this is one job that has made a call of its batch task fail before.
+
+    def may_join(self, other: Group) -> bool:
+        """Return whether the jobs of both groups may share a call."""
+        return not self.is_culprit and self._replace(messages=()) == other._replace(messages=())
 
     @property
     def kind(self) -> str:
@@ -92,6 +99,12 @@ class InFlightJobs:
         if not entry.left:
             del self._batches[batch]
         return entry.group.messages[first : first + count]
+
+    def reorder(self, batch: int, first: int, messages: Sequence[Any]) -> None:
+        """Give the jobs from index `first` on the order of `messages`. No process may know their old indexes."""
+        entry = self._batches[batch]
+        before = entry.group.messages
+        entry.group = entry.group._replace(messages=[*before[:first], *messages, *before[first + len(messages) :]])
 
     def note_report(self, batch: int, place: int, progress: Progress | None) -> None:
         """Record that a running job sent progress or log lines. `progress` is None if it sent only log lines."""

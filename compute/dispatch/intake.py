@@ -59,12 +59,12 @@ class Intake:
         self._jobs.source.take_only(room._replace(ranks=None) if self._resources.overbooks else room, self._save_s)
 
     def shape_of(self, group: Group) -> Shape:
-        return self._shape_of(group.queue, group.task, group.needs, self._jobs.scheduler.ranks)
+        return self._shape_of(group.queue, group.task, group.needs, group.batch_max, self._jobs.scheduler.ranks)
 
-    def _find_shape(self, queue: str, name: str, needs: Needs, ranks: int) -> Shape:
+    def _find_shape(self, queue: str, name: str, needs: Needs, batch_max: int, ranks: int) -> Shape:
         task = self._tasks[queue][name]
         shape = shape_of(task.ranks, needs, ranks, self._resources)
-        return shape._replace(is_batch=True) if task.batch and task.collective else shape
+        return shape._replace(is_batch=True, batch_max=batch_max) if task.batch and task.collective else shape
 
     def sort(self, messages: Sequence[Any]) -> list[Group]:
         """Return the jobs that this pool will run, in groups. Reject or release the other jobs."""
@@ -86,6 +86,8 @@ class Intake:
             if not spec.is_from_task:
                 spec = spec._replace(needs=Needs(*[a or b for a, b in zip(own, tasks[name]._needs, strict=True)]))
             group = Group(spec.queue, name, found, limit_s, spec.needs, self._process_for(spec, name))
+            if tasks[name].batch:
+                group = group._replace(tenant=spec.tenant, batch_max=spec.batch_max or tasks[name]._batch_max)
             if group.process.bundle and tasks[name].collective:
                 group = group._replace(target=group.process.bundle + spec.target)
             if spec.time_limit_s is None and not self._has_time(spec.queue, name, found):
@@ -98,12 +100,12 @@ class Intake:
                     self._jobs.settlement.note(message, f"the task needs more than this pool has: {spec.needs.named()}")
                 self.postpone(found)
             else:
-                groups.append(group)
+                groups += self._jobs.culprits.separate(group)
         return groups
 
     def _may_be_batch(self, spec: JobSpec) -> bool:
         task = self._tasks[spec.queue].get(spec.task or self._defaults[spec.queue] or "")
-        return task is not None and (task.batch or bool(spec.target))
+        return task is not None and bool(task.batch or spec.target)
 
     def _process_for(self, spec: JobSpec, name: str) -> ProcessKind:
         tasks = self._tasks[spec.queue]

@@ -23,6 +23,8 @@ import math
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
+from random import Random
 from typing import TYPE_CHECKING, Any
 
 from ..loading.task_module import Tasks
@@ -31,6 +33,7 @@ from ..protocol.cancel_flags import CancelFlags
 from ..protocol.frames import Frame, Jobs, Kind, unpack_reports
 from ..protocol.job_errors import pack_error
 from ..protocol.running_slots import RunningSlots
+from ..protocol.shares import deal
 from ..tasks.ending import NEVER, Ending
 from .chunks import ChunkScheduler
 from .collective_jobs import CollectiveJobs
@@ -57,6 +60,8 @@ LONG_S = AHEAD_S  # Once a job has run for this many seconds, no other job is qu
 SURPLUS = 2  # Jobs go back to the broker if they would wait in this pool for longer than SURPLUS * AHEAD_S seconds.
 HANDOVER_S = 0.5  # After giving a job to an idle pool, this pool leases nothing for this long.
 HANDOVERS_MAX = 10  # A job that keeps coming back stays, because the idle pool may lack the memory or the time for it.
+# Dealing costs 0.1 ms for each job, because it breaks up ranges. It pays if each job adds this much to an MPI batch.
+DEAL_S = 0.001
 GATHER_S = 0.02  # The outcomes of short jobs wait this long for each other. A crash of the pool repeats these jobs.
 
 
@@ -161,7 +166,7 @@ class JobDispatcher:
         # number and new indexes. It is skipped while any job is cancelled, because the cancel flags use the old
         # numbers.
         may_join = shape.is_batch and not self._settlement.cancelled
-        if may_join and (earlier := self._scheduler.take_joinable(kind, limit_s)):
+        if may_join and (earlier := self._scheduler.take_joinable(kind, partial(self._may_join, group))):
             messages = self._in_flight.settle(earlier.batch, earlier.first, earlier.count)
             group = group._replace(messages=[*messages, *group.messages])
             size_bytes, since_ms = size_bytes + earlier.count * earlier.bytes_each, earlier.since_ms
@@ -174,7 +179,11 @@ class JobDispatcher:
             shape,
             limit_s,
             group.process,
+            group.is_culprit,
         )
+
+    def _may_join(self, group: Group, batch: int) -> bool:
+        return group.may_join(self._in_flight.group(batch))
 
     def dispatch(self) -> None:
         """Start all jobs that can start now, and update how many more jobs may be leased."""
@@ -432,6 +441,9 @@ class JobDispatcher:
         batch, first, size = assignment.batch, assignment.first, assignment.size
         group = self._in_flight.group(batch)
         messages = group.messages[first : first + size]
+        if self._should_deal(assignment):
+            messages = deal(messages, len(assignment.processes), Random(assignment.chunk))
+            self._in_flight.reorder(batch, first, messages)
         metadata = self._source.metadata_of(messages)
         # The jobs may have inherited some of their resource needs from the task.
         if any(self._tasks[group.queue][group.task]._needs):
@@ -444,6 +456,14 @@ class JobDispatcher:
             self._jobs.workers.use(assignment.ranks[0], group.process)
         strategy.start(assignment, group, jobs)
         self._jobs.look_again(LONG_S if group.time_limit_s is None else min(LONG_S, group.time_limit_s))
+
+    def _should_deal(self, assignment: Assignment) -> bool:
+        """Return whether to spread the neighbours in an MPI batch over its ranks, because slow jobs come in runs."""
+        if not assignment.size > len(assignment.processes) > 1:
+            return False
+        if assignment.single or self._settlement.cancelled:  # Cancel flags refer to the present indexes.
+            return False
+        return (self._scheduler.expected_s(assignment.chunk) or 0.0) >= DEAL_S * assignment.size
 
     def _strategy_of(self, batch: int) -> DispatchStrategy:
         """Return the strategy that runs the jobs of this batch."""

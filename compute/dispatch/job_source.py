@@ -32,6 +32,7 @@ class JobSpec(NamedTuple):
     # True if the job was submitted through its `Task` object, so `needs` already includes the task's needs.
     is_from_task: bool = False
     tenant: str | None = None  # Jobs that differ in this never share a call of a batch task.
+    batch_max: int = 0  # The number in `batch`, for an MPI task that travels with its job.
 
 
 class JobSource(Protocol):

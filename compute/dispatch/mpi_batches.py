@@ -43,6 +43,8 @@ log = logging.getLogger("penstock")
 PATIENCE_MIN_S = 0.25  # The minimum time that the other ranks of a call get to finish after one rank has raised.
 LOG_S = 10.0  # The minimum interval between log lines about batches that are split after a failure.
 PROBE_S = 0.5  # The interval between requests that ask a rank whether it is blocked in MPI.
+IDLE_CALL_S = 2.0  # If a call takes this long and its ranks work for less than BUSY_SHARE of it, the pool logs a hint.
+BUSY_SHARE = 0.55
 UNEQUAL_CALLS = (
     "rank {fewer} returned after {count} collective calls on `comm`, but rank {more} made more: every rank must make "
     "the same collective calls, even if its list of jobs is empty"
@@ -91,7 +93,7 @@ class MpiBatches(MpiStrategy):
 
     @staticmethod
     def runs(task: Task[..., Any], needs: Needs) -> bool:
-        return task.collective and task.batch
+        return task.collective and bool(task.batch)
 
     def _send(self, assignment: Assignment, group: Group, jobs: Jobs, team: Team) -> None:
         chunk, _, batch, first, size, *_ = assignment
@@ -180,10 +182,27 @@ class MpiBatches(MpiStrategy):
             self._jobs.look_again(following.limit_s)
         if call.fault is None:
             self._record(call)
+            self._log_idle_ranks(call)
             self._jobs.ended(chunk, batch, first, call.seconds, call.gathered.results, call.gathered.faults)
             self._jobs.ahead.found_short(call.seconds * len(ranks) / size)
         else:
             self._failed(call, call.fault)
+
+    def _log_idle_ranks(self, call: _Batch) -> None:
+        """Log once for each task that the ranks of a call have mostly waited for the slowest rank."""
+        if call.seconds < IDLE_CALL_S or call.assignment.size < len(call.used):
+            return
+        task = self._jobs.in_flight.group(call.assignment.batch).task
+        busy = sum(seconds for seconds, _ in call.used.values()) / (len(call.used) * call.seconds)
+        if busy < BUSY_SHARE and (task, "idle") not in self._told:
+            self._told.add((task, "idle"))
+            log.info(
+                "uneven jobs of the task %s left its ranks idle for %.0f%% of a call of %.1f s: if that happens often, "
+                "a task without `batch` and `ranks` is faster",
+                task,
+                100 * (1 - busy),
+                call.seconds,
+            )
 
     def _failed(self, call: MpiCall, fault: Fault) -> None:
         """Handle an MPI batch whose task has raised, crashed or hung, by splitting the batch or failing its jobs."""
@@ -195,7 +214,7 @@ class MpiBatches(MpiStrategy):
         self._record(call)
         self._jobs.scheduler.requeue(chunk, [])
         for place in range(first, first + size):
-            self._jobs.fail(batch, fault._replace(place=place))
+            self._jobs.fail(batch, fault._replace(place=place, is_culprit=not fault.interrupted))
 
     def _split(self, call: MpiCall, is_suspect: bool = False) -> None:
         chunk, _, _, first, size, *_ = call.assignment

@@ -98,7 +98,7 @@ class PlainJobs(DispatchStrategy):
             self._jobs.spans.broken_off([_call((death.rank,), running)], death.error)
             if running.size == 1:
                 self._jobs.record_aborted(_call(culprit.ranks, running), death.used)
-                self._jobs.fail(running.batch, Fault(running.first, death.error))
+                self._jobs.fail(running.batch, Fault(running.first, death.error, is_culprit=culprit.single))
         for chunk in reversed(chunks):
             # If the process died in a call with several jobs, run each of them in its own call to find the one that
             # crashes.

@@ -18,6 +18,7 @@ from ..protocol.frames import Fault, Frame, Jobs, Kind, pack_jobs
 from ..protocol.running_slots import RunningSlots
 from ..tasks.ending import Ending
 from .chunks import ChunkScheduler
+from .culprits import Culprits
 from .in_flight import Call, Group, InFlightJobs
 from .job_source import JobSource
 from .job_spans import JobSpans
@@ -58,6 +59,7 @@ class PoolJobs:
         self.in_flight = InFlightJobs()
         self.settlement = Settlement(source, cancel_grace_s, ending)
         self.spans = JobSpans(tracing, source, self.in_flight)
+        self.culprits = Culprits(source)
         self.ahead = LeaseAhead()
         self.time_left = TimeLeft(ending.binding, time.monotonic())
         self.look_s = math.inf
@@ -96,7 +98,14 @@ class PoolJobs:
         if not faults:
             self.time_left.ran(self.in_flight.group(batch).task, seconds)
         self.measure(batch, size, seconds, ranks)
-        self.settlement.settle(self.in_flight.settle(batch, first, size), results, faults, first)
+        self._settle(batch, first, results, faults)
+
+    def _settle(self, batch: int, first: int, results: list[bytes | None], faults: list[Fault]) -> None:
+        messages = self.in_flight.settle(batch, first, len(results))
+        for fault in faults:
+            if fault.is_culprit and not fault.final:
+                self.culprits.add(messages[fault.place - first])
+        self.settlement.settle(messages, results, faults, first)
 
     def measure(self, batch: int, count: int, seconds: float, ranks: int = 1) -> None:
         """Update the usage statistics for `count` jobs that kept `ranks` ranks busy for `seconds`."""
@@ -122,7 +131,7 @@ class PoolJobs:
 
     def fail(self, batch: int, fault: Fault) -> None:
         """Fail a single job that crashed its process or was killed."""
-        self.settlement.settle(self.in_flight.settle(batch, fault.place, 1), [None], [fault], fault.place)
+        self._settle(batch, fault.place, [None], [fault])
 
     def give_back(self, spans: Iterable[Span]) -> None:
         """Return these jobs to the queue."""

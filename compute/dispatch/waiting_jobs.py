@@ -74,14 +74,15 @@ class WaitingJobs:
         """Return whether a single-rank job that was returned before has waited at least as long as `wide`."""
         return any(each.was_returned and each.since_ms <= wide.since_ms for each in self.narrow)
 
-    def take_joinable(self, kind: str, limit_s: float) -> Waiting | None:
+    def take_joinable(self, kind: str, may_join: Callable[[int], bool]) -> Waiting | None:
         """Remove and return the newest waiting jobs, if new jobs of this `kind` may join them in one MPI batch.
 
-        `kind` identifies a task and its resource needs. Joining is not allowed if the new jobs would overtake jobs of
-        another kind, or be mixed with jobs that may have caused a call to fail.
+        `kind` identifies a task and its resource needs. `may_join` takes a batch number, and compares the queues,
+        tenants and the like. Joining is not allowed if the new jobs would overtake jobs of another kind, or be mixed
+        with jobs that may have caused a call to fail.
         """
         last = self.wide[-1] if self.wide else None
-        if last is None or (last.kind, last.limit_s) != (kind, limit_s) or last.single or last.suspects:
+        if last is None or last.single or last.suspects or not may_join(last.batch):
             return None
         if last.count >= CHUNK_MAX or last.count * last.bytes_each >= MPI_BATCH_BYTES_MAX:
             return None

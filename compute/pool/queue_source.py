@@ -23,6 +23,7 @@ from ...client.messages.message import places_of, runs_of
 from ...common.errors import InvalidArgument, NotFound, Timeout, TooLarge
 from ...common.units import Duration
 from ...protocol.headers import (
+    BATCH_MAX,
     CHECKED,
     FOR_POOLS,
     ONLY_TASK,
@@ -320,4 +321,7 @@ def _spec(queue: str, headers: Mapping[str, Any] | None) -> JobSpec:
     bundle, target = bundle_to_enter(task, headers), str(headers.get(TARGET, ""))
     tenant = str(headers.get(TENANT) or headers[OWN_TENANT]) if OWN_TENANT in headers else None
     is_from_task = CHECKED in headers or ONLY_TASK in headers
-    return JobSpec(queue, task, limit_s, needs_of(headers), bundle, target, is_from_task, tenant)
+    batch_max = headers.get(BATCH_MAX)
+    if type(batch_max) is not int or batch_max < 0:  # The broker does not check this header.
+        batch_max = 0
+    return JobSpec(queue, task, limit_s, needs_of(headers), bundle, target, is_from_task, tenant, batch_max)

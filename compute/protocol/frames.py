@@ -99,6 +99,7 @@ class Fault(NamedTuple):
     - `is_logged` is true if the job's process has already logged the failure.
     - `is_of_other_version` is true if the arguments match the submitter's version of the task but not the pool's.
     - `has_returned` is true if the task has returned, and only its value cannot be stored.
+    - `is_culprit` is true if the job made a whole call of a batch task fail.
     """
 
     place: int
@@ -109,6 +110,7 @@ class Fault(NamedTuple):
     is_logged: bool = False
     is_of_other_version: bool = False
     has_returned: bool = False
+    is_culprit: bool = False
 
     @property
     def is_put_back(self) -> bool:

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
+from random import Random
+from typing import Any
 
 import msgpack
 
@@ -17,6 +20,18 @@ def share_of(first: int, size: int, index: int, ranks: int) -> range:
     each, more = divmod(size, ranks)
     start = first + index * each + min(index, more)
     return range(start, start + each + (index < more))
+
+
+def deal(jobs: Sequence[Any], ranks: int, random: Random) -> list[Any]:
+    """Reorder jobs so that `share_of` gives neighbours to different ranks. The jobs of each rank keep their order.
+
+    Each round starts at a random rank. Otherwise a rank could get the same column of a grid in every round.
+    """
+    rotated: list[Any] = []
+    for first in range(0, len(jobs), ranks):
+        cut = first + random.randrange(ranks)
+        rotated += [*jobs[cut : first + ranks], *jobs[first:cut]]
+    return [job for rank in range(ranks) for job in rotated[rank::ranks]]
 
 
 @dataclass(slots=True)

@@ -146,27 +146,28 @@ class TaskCaller(ABC):
             return self._call_batch(task, bodies, jobs, frame.first)
 
     def _run_together(self, frame: Frame, task: Task[..., Any], jobs: Jobs) -> None:
-        """Run all jobs in one call. If it raises, split the call so that only the jobs that cause the error fail."""
+        """Run the jobs in as few calls as the task allows. Split a call that raises, so that only its culprits fail."""
         results = HeldResults(self, frame)
         metadata = tuple(jobs.metadata.each())
         culprits: list[JobMetadata] = []
         # While `first` < `suspects_end`, one of the jobs in that range of indexes is known to make the task raise.
         first = suspects_end = 0
-        after_culprit, step = 0, frame.size
+        most = min(task._batch_max or frame.size, frame.size)
+        after_culprit, step = 0, most
         while first < frame.size:
             rest = frame._replace(first=frame.first + first, size=frame.size - first)
-            if self._any_cancelled(rest):
-                results.send()
-                self._run_each(rest, task, jobs.cut(first, frame.size))
-                break
             size = max(1, (suspects_end - first) // 2) if first < suspects_end else step
-            end = min(first + size, frame.size)
-            if not self.may_begin(frame, rest.first, end - first):
+            end = first + self._count_until_cancelled(rest, min(size, most, rest.size))
+            if not self.may_begin(frame, rest.first, max(1, end - first)):
                 break
+            if end == first:
+                results.add([Fault(rest.first, job_cancelled(self._rank))])
+                first += 1
+                continue
             try:
                 context = self.calling.hooks.context.copy()
                 results.add(context.run(self._run_batch, task, jobs.bodies[first:end], metadata[first:end], rest))
-                first, step = end, 2 * step
+                first, step = end, min(2 * step, most)
             # All jobs of the call share this outcome, so there is no failing job to find.
             except (Interrupted, ResultError) as error:
                 results.add([self.fault(place, error, task) for place in range(rest.first, frame.first + end)])
@@ -177,13 +178,13 @@ class TaskCaller(ABC):
                     suspects_end = end
                     results.skip()
                     continue
-                results.add([fault])
+                results.add([fault._replace(is_culprit=True)])
                 culprits.append(metadata[first])
                 step = max(1, first - after_culprit)
                 first = after_culprit = end
         results.send()
-        if culprits and frame.size > 1:
-            self._name_culprits(task, culprits, frame.size)
+        if culprits and most > 1:
+            self._name_culprits(task, culprits, most)
 
     def _name_culprits(self, task: Task[..., Any], culprits: Sequence[JobMetadata], count: int) -> None:
         names = ", ".join(f"{job.queue}/{job.offset}" for job in culprits[:CULPRITS_SHOWN])
@@ -192,8 +193,9 @@ class TaskCaller(ABC):
             f"rank {self._rank}: batch task {task.name!r} raised in a call of {count} jobs because of {names}{more}\n"
         )
 
-    def _any_cancelled(self, frame: Frame) -> bool:
-        return any(self.cancelled(frame.batch, place) for place in range(frame.first, frame.first + frame.size))
+    def _count_until_cancelled(self, frame: Frame, size: int) -> int:
+        """Return how many of the frame's first `size` jobs come before a cancelled job."""
+        return next((at for at in range(size) if self.cancelled(frame.batch, frame.first + at)), size)
 
     def fault(self, place: int, error: BaseException, task: Task[..., Any], job: JobMetadata | None = None) -> Fault:
         return self.calling.fault(place, error, self._rank, task, job)

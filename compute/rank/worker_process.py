@@ -210,7 +210,8 @@ class WorkerProcess(TaskCaller):
         self._slots.mark(frame.rank, frame.batch, first, size)
         if self._settings.memory_per_process is not None or lone_mpi.is_spoiled():
             self._count(0)
-        if self._jobs_left > 0 and self._slots.may_begin(frame.rank, frame.chunk, first):
+        # The supervisor takes jobs back from the end of a chunk, so the last job of the call decides.
+        if self._jobs_left > 0 and self._slots.may_begin(frame.rank, frame.chunk, first + size - 1):
             self._jobs_left -= size
             self._has_run = True
             return True

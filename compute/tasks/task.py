@@ -27,7 +27,17 @@ from ...client.values.plain_values import can_travel, to_plain
 from ...client.values.rebuilding import hints_of, needs_rebuilding
 from ...common.errors import InvalidArgument, shown
 from ...common.units import Duration, duration_ms
-from ...protocol.headers import AS_TASK, BUNDLED, CHECKED, ONLY_TASK, POSITIONAL, RETRY_ON, TYPED, pool_option
+from ...protocol.headers import (
+    AS_TASK,
+    BATCH_MAX,
+    BUNDLED,
+    CHECKED,
+    ONLY_TASK,
+    POSITIONAL,
+    RETRY_ON,
+    TYPED,
+    pool_option,
+)
 from ...protocol.job_needs import Needs, pack_needs
 from ...protocol.queue_options import Options
 from ...protocol.values import ParentValue
@@ -37,7 +47,7 @@ from .local_tasks import local_call
 from .parameters import Parameters
 from .retry_later import Exceptions, exceptions_of, full_name
 from .signature import Signature
-from .task_mistakes import refuse_impossible, refuse_no_function, warn, warn_if_wrapped
+from .task_mistakes import read_batch_max, refuse_impossible, refuse_no_function, warn, warn_if_wrapped
 from .typed_results import Decoder
 from .wrapper_code import is_async
 
@@ -106,7 +116,7 @@ class Task(Generic[P, R]):
         queue: str | None = None,
         name: str | None = None,
         time_limit: Duration | None = None,
-        batch: bool = False,
+        batch: bool | int = False,
         ranks: Ranks = None,
         concurrency: int = 1,
         validate: Callable[..., None] | None = None,
@@ -134,6 +144,7 @@ class Task(Generic[P, R]):
         self.is_coroutine = is_async(function)
         self._positional = positional
         self._warned: set[str] = set()
+        self._batch_max = read_batch_max(self)
         self.validate = validate
         # Whether the task also works without MPI. Only the demo's task sets this; see `without_mpi`.
         self._is_mpi_optional = False
@@ -458,6 +469,8 @@ class Task(Generic[P, R]):
         limit = self.time_limit_s if spec.options.get("time_limit") is None else spec.options["time_limit"]
         own: dict[str, Any] = {"time_limit": limit}
         own |= {"ranks": self.ranks} if isinstance(self.ranks, int) and not spec.options.get("ranks") else {}
+        if self._batch_max and self.collective:
+            headers = {**headers, BATCH_MAX: self._batch_max}
         return spec._replace(task=name, headers=headers, options={**more, **spec.options, **own})
 
     def _as_function(self, spec: JobSpec) -> JobSpec:
@@ -465,7 +478,7 @@ class Task(Generic[P, R]):
         has_retries = self._retry_on is not None or any(name.startswith("retry_") for name in self.job_options)
         retries = {"max_failures": Options().max_failures} if has_retries else {}
         only = {} if self._retry_on is None else {RETRY_ON: " ".join(map(full_name, self._retry_on))}
-        return self._with_limit(spec, None, {AS_TASK: self.batch, **only}, **retries)
+        return self._with_limit(spec, None, {AS_TASK: bool(self.batch), **only}, **retries)
 
     _local_call = local_call
 
@@ -608,7 +621,7 @@ def task(function: Callable[P, R]) -> Task[P, R]: ...
 @overload
 def task(
     *,
-    batch: Literal[True],
+    batch: int,
     queue: str | None = None,
     name: str | None = None,
     time_limit: Duration | None = None,
@@ -661,7 +674,7 @@ def task(
     queue: str | None = None,
     name: str | None = None,
     time_limit: Duration | None = None,
-    batch: bool = False,
+    batch: bool | int = False,
     ranks: Ranks = None,
     concurrency: int = 1,
     validate: Callable[..., None] | None = None,
@@ -691,7 +704,8 @@ def task(
 
     **Values.** Arguments and results may be numbers, strings, bytes, lists, tuples, sets, dictionaries, dates, times,
     NumPy arrays, SciPy sparse matrices, and pandas data frames and series. An instance of a subclass arrives as its
-    base class, and a time zone as its offset. One array or string can have at most 4 GiB.
+    base class, and a time zone as its offset. One array or string can have at most 4 GiB. An array arrives in C
+    order, so call `numpy.asfortranarray` in the task if MPI or compiled code needs Fortran order.
 
     Dataclasses, pydantic 2 models, enums, `UUID`, `Decimal` and `Path` are sent as plain values and rebuilt from the
     function's annotations, without pickle. A value that would arrive as something else is refused, such as an object
@@ -715,7 +729,8 @@ def task(
             a `timedelta`, or a string such as `"10m"`. By default, there is no limit.
         batch: If true, the function takes a list with the arguments of many jobs, and returns a list of results of the
             same length. An exception object in that list fails only its job. If the function raises an exception, the
-            batch is halved until the job at fault is found.
+            batch is halved until the job at fault is found. A number, such as `batch=32`, is the most jobs that the
+            list may have, on each rank.
         ranks: A number or `"all"`. That many MPI ranks call the function, with their mpi4py communicator as the first
             argument. Without `batch`, they run one job together, and rank 0 returns its result. With `batch`, each rank
             gets a share of the jobs, which may be empty, and returns their results.

@@ -7,7 +7,7 @@ import logging
 import re
 import sys
 from collections.abc import Callable, Collection
-from typing import Any, Final
+from typing import Any, Final, SupportsIndex
 
 from ...client.types.message_options import pack_properties
 from ...common.errors import InvalidArgument, shown
@@ -22,6 +22,17 @@ from .wrapper_code import is_generator
 QUEUE: Final = Name()
 # The highest `concurrency` that a task may have. A pool holds at most four times this many jobs.
 CONCURRENCY_MAX: Final = 4096
+
+
+def read_batch_max(task: Any) -> int:
+    """Return the most jobs that a call of the task may get, or 0 if the task sets no limit."""
+    if not task.batch or task.batch is True:
+        return 0
+    if isinstance(task.batch, SupportsIndex) and int(task.batch) > 0:
+        return min(int(task.batch), sys.maxsize)
+    # Earlier releases have accepted any value, so this cannot be an error.
+    warn(task, f"batch={shown(task.batch)} sets no limit: write batch=True, or a positive integer such as batch=32")
+    return 0
 
 
 def warn(task: Any, text: str) -> None:

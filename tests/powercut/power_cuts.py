@@ -92,7 +92,8 @@ def served(nodes: Sequence[PrivateDaemon]) -> Iterator[list[str]]:
     """Brokers that start on the present data of `nodes`."""
     processes = [
         # Images are served by forks of a process that has imported everything: 100 starts of Python would take minutes.
-        PROCESSES.Process(target=image.serve, args=(daemon.folder, daemon.data, daemon.listen)) for daemon in nodes
+        PROCESSES.Process(target=image.serve, args=(daemon.folder, daemon.data, daemon.listen))
+        for daemon in nodes
     ]
     logs = [daemon.folder / image.LOG_FILE for daemon in nodes]
     for process, log in zip(processes, logs, strict=True):
