@@ -387,6 +387,8 @@ class BaseClient(Generic[P, C, M, J, A, S, W, U]):
             made = [function_job(function, each, {}, pickled, "max_failures" not in options) for each in given]
             spec, bodies = spec_for(ARRAY, queue, made[0][0] if made else None, options), [body for _, body in made]
             spec = spec if inputs is None else spec.with_inputs(inputs)
+            if made and spec.uses_mpi and not pickled:
+                warn_of_fortran_order(bodies[0]["function"], given)
             if made:
                 program = self._program(queue, False)
                 spec = spec.with_headers((yield from program.for_map(function, pickled, options)))

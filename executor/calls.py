@@ -36,6 +36,7 @@ from ..client.code.program import Program, Wishes, may_take_code
 from ..client.connection.connection import Connection
 from ..client.connection.operations import pool_offers
 from ..client.connection.steps import Deadline, within
+from ..client.jobs.array_order import warn_of_fortran_order
 from ..client.jobs.functions import VERSIONED_CALL, function_job, other_python, unpicklable
 from ..client.jobs.inputs import CLASSES, Inputs
 from ..client.jobs.spec import JobSpec, PackedJob
@@ -188,6 +189,8 @@ class CallMaker:
                     task, body = function_job(
                         function, args, kwargs, options.is_pickled, final, options.pickled_results
                     )
+                    if not options.is_pickled and spec.uses_mpi:
+                        warn_of_fortran_order(body["function"], [args, kwargs])
                     has_bundle = options.wishes is not None and not options.is_pickled
                     header = self._header([body["function"].partition(":")[0]], False) if has_bundle else NO_HEADER
                     if header:

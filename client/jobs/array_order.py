@@ -21,7 +21,7 @@ def warn_of_fortran_order(task: str, arguments: Sequence[Any]) -> None:
     array_type = getattr(sys.modules.get("numpy"), "ndarray", None)
     if array_type is not None and _has_fortran_order(arguments, array_type):
         warn_once(
-            f"task {task}: an array in Fortran order arrives in C order, so MPI calls such as Bcast and compiled code "
+            f"{task}: an array in Fortran order arrives in C order, so MPI calls such as Bcast and compiled code "
             "may read it transposed: call numpy.asfortranarray(array) in the task if it needs that order, and submit "
             "numpy.ascontiguousarray(array) to avoid this warning"
         )

@@ -246,8 +246,8 @@ class WorkerProcess(TaskCaller):
     def cancelled(self, batch: int, place: int) -> bool:
         return self._cancel_flags.holds(batch, place)
 
-    def _any_cancelled(self, frame: Frame) -> bool:
-        return not self._cancel_flags.empty and super()._any_cancelled(frame)
+    def _count_until_cancelled(self, frame: Frame, size: int) -> int:
+        return size if self._cancel_flags.empty else super()._count_until_cancelled(frame, size)
 
 
 def _raise(error: BaseException, trace: TracebackType | None, /, **arguments: Any) -> NoReturn:

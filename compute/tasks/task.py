@@ -197,7 +197,8 @@ class Task(Generic[P, R]):
         if not values:
             return dict(arguments)
         if self._signature is None:
-            raise InvalidArgument(f"{self.name} is a batch task: its arguments need names", "give them as name=value")
+            hint = "give them as name=value, or pass a list of dictionaries to its submit_many"
+            raise InvalidArgument(f"{self.name} is a batch task: its arguments need names", hint)
         return self._signature.by_name(values, arguments)
 
     def check(self, arguments: Mapping[str, Any]) -> None:

@@ -1,6 +1,7 @@
 """Which jobs share a call of a batch task: its limit, tenants, slow neighbours and jobs that have failed."""
 
 import logging
+import math
 from random import Random
 
 import numpy as np
@@ -150,10 +151,18 @@ def solve(comm, matrix):
     return matrix
 
 
+def submit_through_executor(client, value):
+    executor = penstock.Executor(client, queue=solve.queue, bundle=False)
+    executor.options(ranks=2).submit(math.prod, value)
+    executor.shutdown(cancel_futures=True)
+
+
 WAYS = {
     "one job": lambda client, value: solve.submit(client, matrix=value),
     "a later row": lambda client, value: solve.submit_many(client, [{"matrix": 1}, {"matrix": [({"a": value},)]}]),
     "map": lambda client, value: client.map(solve, [value]),
+    "function": lambda client, value: client.map(math.prod, [value], queue=solve.queue, ranks=2),
+    "executor": submit_through_executor,
     "by name": lambda client, value: client.submit(solve.queue, {"matrix": value}, task="solve", ranks=2),
     "many by name": lambda client, value: client.submit_many(solve.queue, [{"matrix": value}], ranks=2),
 }
