@@ -60,7 +60,7 @@ test-slow: install-all ## Run the tests marked `slow`, in under 20 minutes on tw
 
 test-long: JOBS := 3
 test-long: install-all $(LONG) $(if $(ONLY),,types-macos) ## Run the tests marked `long`, which `make check` leaves out: [ONLY=tests/executor].
-	$(PYTEST) $(ENDLESS) --tier long --durations 10 $(ONLY) || \
+	@$(PYTEST) $(ENDLESS) --tier long --durations 10 $(ONLY) || \
 		{ code=$$?; test $$code != 5 || echo "There are no long tests here. $(BIN)/pytest PATH runs all tests of a path." >&2; exit $$code; }
 
 test-celery: $(SOURCES)/.celery ## Run Celery's own integration tests for tasks and canvas. They need redis-server.

@@ -210,7 +210,7 @@ class JobDispatcher:
                 return
             self._lease_s = 0.0
         if len(self._tasks) > 1:
-            self._source.prefer(self._jobs.shares.order(self._in_flight.by_queue))
+            self._source.prefer(self._jobs.shares.order(self._in_flight.by_queue), self._jobs_at_once)
         target, step = self._target()
         self._prefetcher.allow(self._settlement.settled + target, step)
 

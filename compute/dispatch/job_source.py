@@ -62,8 +62,12 @@ class JobSource(Protocol):
     def gather(self, gathers: bool) -> None:
         """Say whether outcomes may wait for further ones, so that they reach the broker together."""
 
-    def prefer(self, queues: Sequence[str]) -> None:
-        """Set the order of preference of the queues. Jobs are taken from the first queue that has any."""
+    def prefer(self, queues: Sequence[str], together: int = 1) -> None:
+        """Set the order of preference of the queues. Jobs are taken from the first queue that has any.
+
+        `take` leaves a part of its count to the other queues, but asks for at least `together` jobs, which an MPI
+        batch needs to occupy all its ranks.
+        """
 
     def take_only(self, room: Room, until_s: float) -> None:
         """Lease only jobs that need no more resources than `room` offers.

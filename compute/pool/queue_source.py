@@ -80,6 +80,7 @@ class QueueSource:
         self._client = client
         self._tasks = tasks
         self._queues = list(tasks)  # The queues, in order of preference.
+        self._together = 1
         self._lease = lease
         self._room, self._until_s = Room(), inf
         self._opened: PoolConsumer | None = None
@@ -148,8 +149,9 @@ class QueueSource:
             self._opened.take_from(queues, tasks)
             self._opened.room = self._room._replace(time_ms=left_ms)
         self._waits_long = timeout_s > LOOK_S
+        share = max(ceil(count / len(queues)), min(count, self._together))
         try:
-            found = self._opened.receive_many(ceil(count / len(queues)), timeout=timeout_s)
+            found = self._opened.receive_many(share, timeout=timeout_s)
         except (NotFound, InvalidArgument) as error:  # A topic or table may have taken the name of a deleted queue.
             self._client._run(self._known.check(queues))
             if isinstance(error, InvalidArgument) and not any(queue in missing for queue in queues):
@@ -170,8 +172,8 @@ class QueueSource:
     def gather(self, gathers: bool) -> None:
         self._consumer.gather(gathers)
 
-    def prefer(self, queues: Sequence[str]) -> None:
-        self._queues = list(queues)
+    def prefer(self, queues: Sequence[str], together: int = 1) -> None:
+        self._queues, self._together = list(queues), together
 
     def take_only(self, room: Room, until_s: float) -> None:
         self._room, self._until_s = room, until_s

@@ -112,7 +112,7 @@ class MemorySource:
     def gather(self, gathers):
         """This source records outcomes at once."""
 
-    def prefer(self, queues: Sequence[str]) -> None:
+    def prefer(self, queues: Sequence[str], together: int = 1) -> None:
         """It has only one."""
 
     def take_only(self, room: Room, until_s: float) -> None:

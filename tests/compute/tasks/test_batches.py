@@ -146,6 +146,15 @@ def test_dealt_jobs_keep_their_results_and_idle_ranks_are_logged_once(desk):
     assert log.read_text().count("uneven jobs of the task run") == 1
 
 
+@pytest.mark.slow
+@pytest.mark.mpi
+def test_long_jobs_occupy_all_ranks_of_a_pool_with_several_queues(desk):
+    other = '\n@penstock.task(queue=QUEUE + "-other")\ndef other(): pass'
+    write_task(desk, "mpi", "batch=True", "time.sleep(0.5)", "return [comm.rank] * len(jobs)" + other)
+    desk.pool("--ranks=2", "--tasks=model", queue=False)
+    assert desk.client.submit_many(desk.queue, [{}] * 9).results(60).count(1) >= 3
+
+
 @penstock.task(queue="ordered-arrays", ranks=2)
 def solve(comm, matrix):
     return matrix
