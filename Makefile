@@ -110,6 +110,8 @@ bench-peers: $(READY) ## Compare Penstock with the job systems and brokers that 
 	@echo
 	@PYTHONPATH=benchmarks $(BIN)/python -P -m job_systems --rounds $(ROUNDS)
 	@echo
+	@PYTHONPATH=benchmarks $(BIN)/python -P -m batches --rounds $(ROUNDS)
+	@echo
 	@PYTHONPATH=benchmarks $(BIN)/python -P -m task_queues --rounds $(ROUNDS)
 	@echo
 	@PYTHONPATH=benchmarks $(BIN)/python -P -m large_values --rounds $(ROUNDS)

@@ -290,6 +290,13 @@ class Progress(NamedTuple):
     runs: Runs = ()  # The job's run so far.
 
 
+class StartJobs(NamedTuple):
+    """Record that the jobs of these runs have started, as far as the lease holds them. From protocol 7 on."""
+
+    lease: int
+    runs: Runs
+
+
 class LogLines(NamedTuple):
     """Append lines to a job's log. The lines are the bodies in the payload."""
 
@@ -884,6 +891,7 @@ KINDS: dict[int, type[Any]] = {
     107: RestorePool,
     80: AddRecord,
     120: EndOrphans,
+    121: StartJobs,
 }
 CODES: dict[type[Any], int] = {kind: code for code, kind in KINDS.items()}
 # The commands whose last field is not stored if it is empty, so that earlier releases can read them.

@@ -62,7 +62,7 @@ OWN_TENANT = "penstock.tenant"
 INFERRED = "penstock.inferred"
 CALLED = "penstock.called"  # The function and the parameters of an executor's call. See `client/types/calls.py`.
 RETRY_ON = "penstock.retry-on"  # The full names of a task's `retry_on`, with spaces, for a pool that lacks the task.
-BATCH_MAX = "penstock.batch-max"  # The number in an MPI task's `batch`, for a pool that lacks the task.
+BATCH_MAX = "penstock.batch-max"  # The most jobs in a call of a batch task, for a pool that lacks the task.
 FOR_POOLS = frozenset({
     INFERRED, AS_TASK, STUDY, STATE, LABELS, REUSE, RECORDED, ONLY_TASK, CHECKED, TYPED, POSITIONAL, BUNDLE, TARGET,
     EXECUTABLE, KEEP_OUTPUT, CODE, VALUES, FROM_PARENTS, OWN_TENANT, CALLED, RETRY_ON, BATCH_MAX,

@@ -420,6 +420,7 @@ OPERATIONS = {
         lease=LEASE, offset=POSITION, progress=Optional(Fraction()), text=Optional(Text(limits.REASON_KEPT_MAX), ""),
         runs=RUNS,
     ),
+    "job_start": _counted(HOLDER, lease=LEASE, runs=Runs()),
     "job_log": _counted(
         HOLDER, SETTLES, lease=LEASE, offset=POSITION, lines=ListOf(Instance(str, "a string"), limits.LINES_MAX)
     ),

@@ -28,6 +28,7 @@ PROTOCOLS: Final = {
     4: Protocol("0.4.0", 11, 9),
     5: Protocol("0.5.0", 12, 10),
     6: Protocol("0.6.0", 13, 11),
+    7: Protocol("0.7.0", 14, 12),
 }
 PROTOCOL: Final = max(PROTOCOLS)
 RIGHTS_PROTOCOL: Final = 3  # Adds the `read` right, and makes schedules follow the rights of their owners.
@@ -41,3 +42,5 @@ RESULTS_PROTOCOL: Final = 5
 # Ties references to the id of their queue, holds the results of parents, thins old log entries, leaves finished
 # messages out of `max_bytes`, and records which options were set.
 LONG_LIFE_PROTOCOL: Final = 6
+# Marks many jobs as running with one command.
+BULK_PROTOCOL: Final = 7

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import groupby
+
 from ...common.errors import InvalidArgument, LeaseLost, LimitReached, NotFound
 from ...peers import commands as cmd
 from ...peers.entry import Entry
@@ -9,10 +11,11 @@ from ...protocol.limits import SAVED_MAX
 from ...protocol.notices import NOTICES
 from ...protocol.queue_options import QUEUE, Options
 from ...protocol.reuse import SAVED_VALUES
-from ...protocol.runs import Run
+from ...protocol.runs import Run, within
 from ...protocol.version import RESULTS_PROTOCOL
 from ...protocol.wire import unpack_payload
 from ..queues import job_records
+from ..queues.leases import Lease
 from ..queues.message_ranges import SavedValues
 from ..queues.queue import Queue
 from ..queues.ranges import RangeSet
@@ -37,6 +40,25 @@ def progress(state: State, entry: Entry, command: cmd.Progress) -> Body:
     return {}
 
 
+def start_jobs(state: State, entry: Entry, command: cmd.StartJobs) -> Body:
+    """Mark jobs as running. Jobs that the lease lacks are skipped, because a user may just have cancelled them."""
+    lease = state.leases.get(command.lease)
+    if lease is None or not state.is_held_by(lease, entry.session):
+        raise LeaseLost(f"lease {command.lease} is not held", "it has ended, or is another session's")
+    queue = _touch_queue(state, lease)
+    started: list[int] = []
+    for span in lease.spans:
+        runs = within(command.runs, span.first, span.end)
+        offsets = [at for first, count, *_ in runs for at in range(first, first + count) if at not in lease.running]
+        for _, adjacent in groupby(enumerate(offsets), lambda pair: pair[1] - pair[0]):
+            pairs = [*adjacent]
+            _record_start(state, queue, pairs[0][1], len(pairs), span.attempt)
+        started += offsets
+    lease.running = lease.running.union(started)
+    record_runs(queue, lease.spans, command.runs, holder_of(state, lease), state.stamp_ms)
+    return {}
+
+
 def log(state: State, entry: Entry, command: cmd.LogLines) -> Body:
     queue = _running_job(state, entry, command.lease, command.offset)
     lines = [line.decode() for line in unpack_payload(entry.payload)[0]]
@@ -56,16 +78,26 @@ def _running_job(state: State, entry: Entry, lease_id: int, offset: int) -> Queu
             f"lease {lease_id} does not hold message {offset}",
             "it has ended, or is another session's, or the message was settled or cancelled",
         )
+    queue = _touch_queue(state, lease)
+    if offset not in lease.running:
+        lease.running |= {offset}
+        ((job,), _) = parts
+        _record_start(state, queue, offset, 1, job.attempt)
+    return queue
+
+
+def _touch_queue(state: State, lease: Lease) -> Queue:
+    """Return a lease's queue, and mark it for the next checkpoint. Raises InvalidArgument for a topic."""
     queue = state.queues.of(lease)
     if queue.kind != QUEUE:
         raise InvalidArgument(f"{queue.name} is a topic and has no jobs", "jobs live in queues")
     state.touched_queues.add(queue.id)
-    if offset not in lease.running:
-        lease.running |= {offset}
-        ((job,), _) = parts
-        queue.job_records.change(offset, offset + 1, job_records.with_start((job.attempt, state.stamp_ms)))
-        state.emit("job.running", queue.name, offset, 1, **({"attempt": job.attempt} if job.attempt > 1 else {}))
     return queue
+
+
+def _record_start(state: State, queue: Queue, first: int, count: int, attempt: int) -> None:
+    queue.job_records.change(first, first + count, job_records.with_start((attempt, state.stamp_ms)))
+    state.emit("job.running", queue.name, first, count, **({"attempt": attempt} if attempt > 1 else {}))
 
 
 def save(state: State, entry: Entry, command: cmd.SaveValue) -> Body:

@@ -70,6 +70,7 @@ HANDLERS: dict[type[Any], Handler] = {
     cmd.Rerun: rerun.rerun,
     cmd.DeclareTasks: task_options.declare,
     cmd.Progress: job_updates.progress,
+    cmd.StartJobs: job_updates.start_jobs,
     cmd.LogLines: job_updates.log,
     cmd.SaveValue: job_updates.save,
     cmd.SetWatch: job_updates.set_watch,

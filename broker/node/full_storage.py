@@ -22,7 +22,8 @@ from .turn_context import ACK_ROOM_BYTES, TurnContext
 
 OF_OUTCOMES: Final = frozenset({"complete", "nack", "reject", "transact"})
 GROWING: Final = OF_OUTCOMES | {
-    "job_keep", "job_log", "job_progress", "job_retry", "job_retry_dead", "group_retry", "move", "schedule_run",
+    "job_keep", "job_log", "job_progress", "job_start", "job_retry", "job_retry_dead", "group_retry", "move",
+    "schedule_run",
 }  # fmt: skip
 SMALL_BYTES: Final = 8 << 10  # A command is small if it stores at most this much for each job.
 RECORD_BYTES: Final = 256  # An estimate of the rows that a job's outcome or failure adds.

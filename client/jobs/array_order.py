@@ -29,7 +29,7 @@ def warn_of_fortran_order(task: str, arguments: Sequence[Any]) -> None:
 
 def _has_fortran_order(level: Sequence[Any], array_type: Any) -> bool:
     """Search a whole level of nesting at a time, because there may be a million jobs."""
-    for _ in range(LEVELS_MAX):
+    for depth in range(LEVELS_MAX):
         types = {*map(type, level)}
         arrays = {kind for kind in types if issubclass(kind, array_type)}
         if arrays and any(value.flags.fnc for value in level if type(value) in arrays):
@@ -37,5 +37,7 @@ def _has_fortran_order(level: Sequence[Any], array_type: Any) -> bool:
         containers = {kind for kind in types if issubclass(kind, list | tuple | dict)}
         if not containers:
             break
-        level = gc.get_referents(*{id(value): value for value in level if type(value) in containers}.values())
+        if depth or types != containers:  # Inner containers are often shared between jobs, and need only one visit.
+            level = [*{id(value): value for value in level if type(value) in containers}.values()]
+        level = gc.get_referents(*level)
     return False

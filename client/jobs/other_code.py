@@ -53,8 +53,17 @@ def accept_reused(queue: str, offsets: Iterable[int | None]) -> None:
 
 def mark(queue: str, body: Mapping[str, Any], outcomes: Sequence[Any]) -> Steps[None]:
     """Mark each `JobOutcome` of a reply that other code has computed, so that reading it logs the warning."""
+    for offsets, code in (yield from find(queue, body)) if queue in _watched else ():
+        for outcome in outcomes:
+            if outcome.offset in offsets:
+                outcome._other_code = code
+
+
+def find(queue: str, body: Mapping[str, Any]) -> Steps[list[tuple[set[int], tuple[str, dict[str, str]]]]]:
+    """Return the jobs of a reply that need the warning, each set with its task's module and the changed modules."""
     if queue not in _watched:
-        return
+        return []
+    marks = []
     compare, compared = _watched[queue]
     for task, version, ranges in body.get("codes", ()):
         found = compared.get((task, version))
@@ -65,13 +74,12 @@ def mark(queue: str, body: Mapping[str, Any], outcomes: Sequence[Any]) -> Steps[
                 code = yield from pool_code(queue, version)
             except PenstockError as error:  # The caller must still get its results. The next reply tries again.
                 log.debug("the code %s of %s cannot be compared: %s", version, queue, error)
-                return
+                break
             found = compared[task, version] = compare(task or code["default"], code["modules"])
         if found.changed and not found.changed.items() <= _warned.keys():
             offsets = {offset for first, end in ranges for offset in range(first, end)} - _reused.get(queue, set())
-            for outcome in outcomes:
-                if outcome.offset in offsets:
-                    outcome._other_code = found.module, found.changed
+            marks.append((offsets, (found.module, found.changed)))
+    return marks
 
 
 def warn(job: str, module: str, changed: Mapping[str, str]) -> None:

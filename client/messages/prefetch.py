@@ -269,7 +269,7 @@ class Prefetcher:
     def _received(self, delivery: Delivery) -> None:
         self.open[delivery.lease] = delivery
         self._buffer.append(delivery)
-        self.has_stubs |= delivery.has_stubs and not self._consumer._keeps_stubs
+        self.has_stubs |= delivery.has_stubs
         self.buffered += len(delivery.messages)
         if self._renew and self._renew_ms == NEVER_MS:
             self._renew_ms = self._set_due(self._connection.now_ms() + self._lease_ms // 3)

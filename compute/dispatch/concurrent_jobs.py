@@ -115,8 +115,7 @@ class ConcurrentJobs(DispatchStrategy):
             together[each.rank] += sum(size for _, size in each.left)
         for each in chunks:
             if each.assignment.chunk in self._long and each.assignment.chunk not in known:
-                for call in self._calls(each.assignment, each.since_s):
-                    self._jobs.report_running(call, together[each.rank])
+                self._jobs.report_running(self._calls(each.assignment, each.since_s), together[each.rank])
         # A rank counts as full if it has started no job for `long_s` although jobs are waiting.
         full = [rank for rank, since_s in latest.items() if now_s - since_s >= long_s and self._jobs.scheduler.waiting]
         if full:

@@ -57,9 +57,9 @@ class LeaseAhead:
         self.seconds_each = seconds_each if known is None else 0.8 * known + 0.2 * seconds_each
 
     def found_short(self, seconds_each: float) -> None:
-        """Lower the estimated run time of a job to at most `seconds_each`, after an MPI batch has finished.
+        """Lower the estimated run time of a job to at most `seconds_each`, after a call of a batch task.
 
-        MPI batches finish too rarely for the moving average to adapt by itself.
+        These calls finish too rarely for the moving average to adapt by itself.
         """
         self.seconds_each = min(self.seconds_each or seconds_each, seconds_each)
 

@@ -61,8 +61,6 @@ class MpiRules:
         shape = jobs.shape
         # Leave a fair share of the jobs for other sets of ranks that can run a batch at the same time.
         fair = ceil(self._waiting.count_of(jobs.kind) / (self._ranks.count // shape.ranks * shape.jobs)) * shape.jobs
-        if shape.batch_max:
-            fair = min(fair, shape.batch_max * shape.jobs)
         seconds_each = self._times.lately_s(jobs.kind)
         return mpi_batch_size(min(jobs.count, fair), shape.jobs, seconds_each, jobs.bytes_each, jobs.limit_s)
 

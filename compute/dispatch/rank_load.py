@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from math import ceil
 from typing import NamedTuple
 
 from .waiting_jobs import Waiting
@@ -30,6 +31,11 @@ class Assignment(NamedTuple):
     def processes(self) -> tuple[int, ...]:
         """Return the ranks whose processes call the task."""
         return self.ranks[:: self.each]
+
+    @property
+    def jobs_each(self) -> int:
+        """Return the most jobs that one process gets."""
+        return ceil(self.size / len(self.processes))
 
 
 @dataclass(slots=True, eq=False)

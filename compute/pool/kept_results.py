@@ -40,6 +40,7 @@ from ...common.errors import (
 )
 from ...common.units import size_text
 from ...protocol.large_values import MISSING
+from ...protocol.runs import RunFields
 from ...protocol.version import PROTOCOLS, RESULTS_PROTOCOL
 from ..tasks.result_error import DID_RUN
 
@@ -343,6 +344,13 @@ class PoolConsumer(Consumer):
         with self._lock:
             self._ack_sender.gathers = gathers
             self._ack_sender.push_if_due()
+
+    def report_start(self, delivery: Delivery, runs: Sequence[RunFields]) -> None:
+        """Tell the broker that the jobs of these runs have started. After a refusal, they still show as leased."""
+        self._check()
+        with self._lock:
+            if not delivery.lost_why:
+                self._connection.ask(KeptRequest("job_start", {"lease": delivery.lease, "runs": runs}))
 
     def cancel_before(self, index: int, queue: str, first: int, count: int) -> None:
         """Cancel jobs that were leased before the log entry `index`. A later lease may be from a new queue."""

@@ -14,6 +14,7 @@ LISTED_MAX = 4  # The most messages or rows that one line of the event log lists
 # These requests are left out of the run's event log, because they are frequent or change nothing.
 SILENT = frozenset({
     "ping", "bye", "describe", "list", "overview", "peek", "status", "create", "job_forget", "job_progress",
+    "job_start",
     "tasks_declare", "job_status",
 })  # fmt: skip
 VERBS = {"ack": "acks", "complete": "completes", "nack": "nacks", "reject": "rejects", "release": "gives back"}

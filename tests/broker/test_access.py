@@ -318,6 +318,7 @@ def test_who_guesses_the_lease_of_another_can_do_nothing_with_it(office: Office)
         replies = [guesser.do(op, **some) for op in ("ack", "nack", "reject", "release")]
         replies.append(guesser.do("complete", wire.pack_payload([b"forged"]), **some))
         replies.append(guesser.do("job_progress", lease=lease, offset=0))
+        replies.append(guesser.do("job_start", lease=lease, runs=[]))
         replies.append(guesser.do("job_log", lease=lease, offset=0, lines=["forged"]))
         assert {reply.status for reply in replies} == {"LeaseLost"}, replies
     assert holder.do("complete", wire.pack_payload([b"result"]), **some).status == "ok"

@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import Any
 
 import msgpack
+import pytest
 from kit.world import Client, World
 
 from penstock.broker.node.checkpoint import Writes
@@ -62,6 +63,7 @@ SHAPES = {
 }
 # In format 11, the row of a new queue ends with its incarnation.
 SHAPES[11] = SHAPES[10] | {"queue": 25, "with_users": SHAPES[10]["with_users"] | {"queue": 25}}
+SHAPES[12] = SHAPES[11]  # Format 12 only has more commands.
 
 
 def shape() -> dict[str, Any]:
@@ -137,9 +139,10 @@ def test_a_change_of_the_checkpoint_needs_a_new_format_number() -> None:
     assert shape() == SHAPES[FORMAT]
 
 
-def test_rule_37_the_checkpoint_keeps_its_shape_until_the_protocol_rises(monkeypatch) -> None:
-    monkeypatch.setattr(Raft, "common_protocol", lambda self, own: PROTOCOL - 1)
-    assert shape() == SHAPES[FORMAT - 1]
+@pytest.mark.parametrize("back", [1, 2])
+def test_rule_37_the_checkpoint_keeps_its_shape_until_the_protocol_rises(monkeypatch, back) -> None:
+    monkeypatch.setattr(Raft, "common_protocol", lambda self, own: PROTOCOL - back)
+    assert shape() == SHAPES[FORMAT - back]
 
 
 def test_rule_37_the_format_rises_in_the_transaction_that_raises_the_protocol(tmp_path: Path) -> None:

@@ -17,6 +17,7 @@ from penstock.broker.state.sessions import WINDOW
 from penstock.broker.storage.recovery import load_state_machine
 from penstock.peers import commands as cmd
 from penstock.protocol import wire
+from penstock.protocol.runs import SHARED, Run
 from penstock.testing.memory_disk import MemoryDisk
 
 
@@ -502,6 +503,33 @@ def test_jobs_of_older_versions_with_wrong_headers_and_times_can_be_read(
     assert found["due_ms"] == 10**15
     (delayed, *_) = ana.do("job_explain", queue="jobs", offset=0).ok["reasons"]
     assert "delayed until 9999-12-31" in delayed["text"]
+
+
+@pytest.mark.parametrize("clean", [True, False])
+def test_one_entry_starts_many_jobs_and_skips_a_cancelled_job(world, ana, clean):
+    ana.append("jobs", *[b"x"] * 8)
+    start_ms, lease = world.now_ms, pulled(ana, 7)["lease"]
+    ana.do("job_progress", lease=lease, offset=0)
+    ana.do("job_cancel", queue="jobs", offset=3)
+    world.advance(500)
+    before = world.node.context.state.applied
+    runs = [Run(6, 2, 1, 9, SHARED, ranks=(1,)), Run(0, 5, 1, 9, SHARED, ranks=(0,))]
+    assert ana.do("job_start", lease=lease, runs=runs).ok == {}
+    assert world.node.context.state.applied == before + 1
+    assert Client(world, "other").do("job_start", lease=lease, runs=runs).status == "LeaseLost"
+    ana = restarted(world, ana, clean=clean)
+    statuses = [job["status"] for job in ana.do("jobs", queue="jobs").ok["jobs"]]
+    assert statuses == [*["running"] * 3, "cancelled", "running", "leased", "running", "queued"]
+    assert [info(ana, at)["started_ms"] - start_ms for at in (0, 1, 6)] == [0, 500, 500]
+    ana.do("job_log", lease=lease, offset=1, lines=["own"])
+    assert [len(info(ana, at)["lines"]) for at in (1, 2)] == [1, 0]
+
+
+def test_a_full_pull_of_a_pool_names_the_backlog(world, ana):
+    ana.append("jobs", *[b"x"] * 10)
+    assert "backlog" not in pulled(Client(world, "other"), 3)
+    assert ana.do("pull", queue="jobs", messages=2, tasks=[None]).ok["backlog"] == (5, 3)
+    assert "backlog" not in ana.do("pull", queue="jobs", messages=5, tasks=[None]).ok
 
 
 def test_a_leased_job_runs_from_its_first_report_on(world: World, ana: Client) -> None:

@@ -36,7 +36,7 @@ WEIGHTS = {
     "job_retry_dead": 5, "move": 6, "job_progress": 9, "job_log": 9, "job_forget": 3, "call": 4, "job_info": 2,
     "job_explain": 2, "transact": 14, "hold": 3, "rows_get": 2, "rows_scan": 3, "rows_changes": 4, "answered": 1,
     "job_save": 3, "trim": 2, "tasks_declare": 2, "job_rerun": 10, "job_notify": 2, "queue_notify": 2, "pool_report": 3,
-    "job_keep": 4, "reclaim": 3, "value_put": 2, "value_release": 1,
+    "job_start": 6, "job_keep": 4, "reclaim": 3, "value_put": 2, "value_release": 1,
 }  # fmt: skip
 JOB_VERBS = ("job_rerun", "job_cancel", "job_retry", "job_forget", "job_info", "job_explain")
 
@@ -76,7 +76,7 @@ class Crowd:
         dice, state = self.random, self.world.node.context.state
         queue = dice.choice(NAMES)
         wait_ms = dice.choice([0, 0, 300, 3_000])
-        if verb in ("ack", "complete", "nack", "reject", "release", "job_progress", "job_log", "job_save"):
+        if verb in ("ack", "complete", "nack", "reject", "release", "job_progress", "job_log", "job_save", "job_start"):
             return self.settling(client, verb)
         if verb == "trim":
             return {"topic": "t", "before": dice.randrange(9)}
@@ -208,6 +208,8 @@ class Crowd:
                 "lease": lease.id,
                 "name": dice.choice("xy"),
             }
+        if verb == "job_start":
+            return {"lease": lease.id, "runs": [Run(dice.choice(lease.spans).first, dice.randint(1, 5), 1, 1)]}
         if verb in ("job_progress", "job_log"):
             args = (
                 {"progress": dice.random()} if verb == "job_progress" else {"lines": ["x" * 100] * dice.choice([1, 99])}

@@ -18,6 +18,7 @@ class Onlooker:
     group = ""
     queue = "q"
     MESSAGE = Message
+    _keeps_stubs = False
 
 
 def delivery(*ranges: tuple[int, int], lease: int = 1) -> Delivery:

@@ -9,6 +9,7 @@ import threading
 from collections import deque
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, field, replace
+from itertools import groupby
 from pathlib import Path
 from typing import Any
 
@@ -18,7 +19,7 @@ from kit.waiting import wait_until
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.client import Client, connect
 from penstock.common.installation import install_hint
-from penstock.compute.dispatch.job_source import JobSpec
+from penstock.compute.dispatch.job_source import Backlog, JobSpec
 from penstock.compute.dispatch.settlement import Counters
 from penstock.compute.loading.task_module import load_tasks
 from penstock.compute.pool.config import PoolConfig, plan_of
@@ -136,8 +137,17 @@ class MemorySource:
     def send_report(self, message: Leased, report: JobReport) -> None:
         self.reports.setdefault(message.number, []).append(report)
 
-    def report_start(self, message: Leased, run: Any) -> None:
-        self.send_report(message, JobReport())
+    def group_by_spec(self, messages):
+        return groupby(messages, self.spec_of)
+
+    def backlog_of(self, message):
+        return Backlog(len(self._ready))
+
+    def report_start(self, started):
+        for messages, run in started:
+            assert run.count == len(messages)
+            for message in messages:
+                self.send_report(message, JobReport())
 
     def record(self, messages: Sequence[Leased], run: Any) -> None:
         assert run.count == len(messages)

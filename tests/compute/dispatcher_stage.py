@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Collection, Sequence
+from itertools import groupby
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -11,7 +12,7 @@ from typing import Any
 from penstock.client.tracing import Tracing
 from penstock.compute.dispatch.chunks import ChunkScheduler
 from penstock.compute.dispatch.job_dispatcher import JobDispatcher
-from penstock.compute.dispatch.job_source import JobSpec
+from penstock.compute.dispatch.job_source import Backlog, JobSpec
 from penstock.compute.dispatch.leasing import QueueShares
 from penstock.compute.dispatch.processes import Team
 from penstock.compute.process.resources import Resources
@@ -36,6 +37,7 @@ class FakeSource:
 
     def __init__(self) -> None:
         self.gathers = False
+        self.backlog = Backlog()
         self.done: list[int] = []
         self.failed: list[int] = []
         self.rejected: list[int] = []
@@ -55,6 +57,9 @@ class FakeSource:
     def gather(self, gathers):
         self.gathers = gathers
 
+    def prefer(self, queues, together=1):
+        assert queues == ["q"]
+
     def take_only(self, room: Room, until_s: float) -> None:
         self.limits = room, until_s
 
@@ -65,8 +70,17 @@ class FakeSource:
     def send_report(self, message: Any, report: JobReport) -> None:
         self.reports.append((message.number, report.progress, report.lines))
 
-    def report_start(self, message: Any, run: Run) -> None:
-        self.send_report(message, JobReport())
+    def group_by_spec(self, messages):
+        return groupby(messages, self.spec_of)
+
+    def backlog_of(self, message):
+        return self.backlog
+
+    def report_start(self, started):
+        for messages, run in started:
+            assert run.count == len(messages)
+            for message in messages:
+                self.send_report(message, JobReport())
 
     def record(self, messages: Sequence[Any], run: Run) -> None:
         assert run.count == len(messages)

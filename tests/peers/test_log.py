@@ -121,6 +121,7 @@ EXAMPLES: dict[type[Any], st.SearchStrategy[Any]] = {
     cmd.LosePool: st.builds(cmd.LosePool, numbers, numbers),
     cmd.Reclaim: st.builds(cmd.Reclaim, text, st.just(7), st.just(((0, 2, 1, 0),)), st.just(1_000)),
     cmd.SetWatch: st.builds(cmd.SetWatch, text, st.booleans()),
+    cmd.StartJobs: st.builds(cmd.StartJobs, numbers, runs),
     cmd.KeepArray: st.builds(cmd.KeepArray, text, ranges, numbers, st.none() | numbers, numbers),
     cmd.ForgetArrays: st.builds(cmd.ForgetArrays, numbers, st.lists(numbers, max_size=3).map(tuple)),
     cmd.PutValue: st.builds(

@@ -13,13 +13,13 @@ from penstock.cli.local.processes import PENSTOCK
 from penstock.protocol.version import PROTOCOL, PROTOCOLS
 
 from . import content
-from .old_release import FIFTH, FIRST, unpack_release
+from .old_release import FIRST, SIXTH, unpack_release
 
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.long_except(FIFTH)
-@pytest.mark.parametrize(("release", "end"), [(FIRST, PrivateDaemon.stop), (FIFTH, PrivateDaemon.kill)])
+@pytest.mark.long_except(SIXTH)
+@pytest.mark.parametrize(("release", "end"), [(FIRST, PrivateDaemon.stop), (SIXTH, PrivateDaemon.kill)])
 def test_rule_37_an_earlier_release_names_the_disk_format_that_it_lacks(
     release: str, end: object, tmp_path: Path
 ) -> None:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
+from penstock.protocol.runs import SHARED, Run
+
 from ..consumers import LeaseConsumer, Sender
 from ..ledger import DONE, Asked, Delivery, Ledger, none_lost, one_at_a_time
 from ..outcome_watchers import OutcomeWatcher
@@ -60,6 +62,9 @@ class Hand(LeaseConsumer):
         self._lines = 0
 
     def settle(self, plan: dict[str, Any], args: dict[str, Any]) -> None:
+        if self.random.random() < 0.4:
+            runs = [Run(first, count, 1, 1, SHARED) for first, count, *_ in plan["ranges"]]
+            self.do("job_start", {"lease": plan["lease"], "runs": runs}, queue=STEPS)
         if self.random.random() < 0.6:
             self._lines += 1
             offset = plan["ranges"][0][0]

@@ -1,0 +1,70 @@
+"""Prints the table of MPI batches. Each trial has new processes, so that no pool knows the best size in advance."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+import subprocess
+import sys
+from pathlib import Path
+from statistics import median
+
+import click
+
+import penstock
+from penstock.cli.local.private_daemon import PrivateDaemon
+from penstock.compute.pool.config import PoolConfig
+from penstock.compute.pool.pool import spawn_pool
+
+from .tasks import WORK_VARIABLE, run_batch
+from .works import WORKS, Work
+
+WAIT_S = 300
+
+
+def measure_penstock(name: str) -> float:
+    os.environ[WORK_VARIABLE] = name
+    with PrivateDaemon() as daemon, penstock.connect(daemon.endpoint) as client:
+        config = PoolConfig(daemon.endpoint, (), f"{__package__}.tasks", WORKS[name].ranks, state_dir=daemon.folder)
+        pool = spawn_pool(config, log=Path(daemon.folder, "pool.log"))
+        try:
+            pool.wait_ready()
+            return WORKS[name].measure(lambda jobs: run_batch.submit_many(client, jobs).results(timeout=WAIT_S))
+        finally:
+            pool.stop()
+
+
+def measure_control(system: str, name: str) -> list[float]:
+    mpiexec = shutil.which("mpiexec", path=Path(sys.executable).parent) or "mpiexec"
+    ranks = WORKS[name].ranks + (system == "futures")  # One more rank submits the jobs.
+    command = [mpiexec, "-n", str(ranks), sys.executable, "-P", "-m", "mpi4py", "-m", f"{__package__}.controls"]
+    printed = subprocess.check_output([*command, system, name], stdin=subprocess.DEVNULL, timeout=WAIT_S)
+    return [*map(float, printed.split())]
+
+
+def format_rate(work: Work, rate: float) -> str:
+    busy = f", {rate * work.sleep_s / work.ranks:.0%} busy" if work.sleep_s else ""
+    return f"{float(f'{rate:.3g}'):,.0f}/s{busy}"
+
+
+@click.command(help=__doc__)
+@click.option("--rounds", type=click.IntRange(1), default=3)
+@click.argument("names", nargs=-1, type=click.Choice([*WORKS]))
+def main(rounds: int, names: tuple[str, ...]) -> None:
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    os.environ["OPENBLAS_NUM_THREADS"] = "1"
+    click.echo("| | Penstock | `mpi4py.futures` | a bare MPI loop | ratios |\n|---|--:|--:|--:|--:|")
+    for name in names or WORKS:
+        trials = [
+            [measure_penstock(name), *measure_control("futures", name), *measure_control("bare", name)]
+            for _ in range(rounds)
+        ]
+        own, *by_chunk, bare = map(median, zip(*trials, strict=True))
+        futures = max(by_chunk)
+        rates = " | ".join(format_rate(WORKS[name], rate) for rate in (own, futures, bare))
+        click.echo(f"| {WORKS[name].title} | {rates} | {own / futures:.2f}, {own / bare:.2f} |")
+
+
+if __name__ == "__main__":
+    main()
