@@ -21,7 +21,7 @@ from . import content, reading
 def fill(client: Any, endpoint: str, token: str | None, has_checkpoint: bool) -> None:
     tokens = content.add_users(client) if token else {}
     if hasattr(penstock, "RetryLater"):  # since 0.4.0
-        from . import arrays, large_values, long_life, studies  # They import modules that the preview lacks.
+        from . import arrays, large_values, long_life, started_jobs, studies  # The preview lacks their imports.
 
         studies.fill(client, studies.variables_for(endpoint, token))
         if penstock.__version__ != "0.4.0":
@@ -29,6 +29,8 @@ def fill(client: Any, endpoint: str, token: str | None, has_checkpoint: bool) ->
             large_values.fill(client)
         if penstock.__version__ not in ("0.4.0", "0.5.0"):
             long_life.fill(client)
+        if penstock.__version__ not in ("0.4.0", "0.5.0", "0.6.0"):
+            started_jobs.fill(client)
     content.fill(client)
     if has_checkpoint:
         client.snapshot_node()

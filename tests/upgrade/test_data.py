@@ -21,7 +21,7 @@ from penstock.cli.local.private_daemon import PrivateDaemon
 
 from . import arrays, content, keep, large_values, long_life, old_client, reading
 from .keep import Kept, unpack
-from .old_release import FIFTH, PREVIEW, RELEASES, SIXTH
+from .old_release import FIFTH, NEXT, PREVIEW, RELEASES, SIXTH
 
 pytestmark = pytest.mark.slow
 ACKED = (
@@ -29,7 +29,7 @@ ACKED = (
     "status by itself",
     "result",
 )  # of acked jobs: releases called them expired as long as the log had them
-FOLDERS = [(version, how) for version in RELEASES for how in keep.FOLDERS]
+FOLDERS = [(version, how) for version in (*RELEASES, NEXT) for how in keep.FOLDERS]
 
 
 @pytest.fixture(params=FOLDERS, ids="-".join)
@@ -52,8 +52,9 @@ def daemon(kept: Kept, tmp_path: Path) -> Iterator[PrivateDaemon]:
 
 
 @pytest.mark.long_except(
-    "preview-stopped", "0.1.0-logged", "0.2.0-stopped", "0.3.0-killed", "0.4.0-logged", "0.5.0-killed", "0.6.0-logged"
-)
+    "preview-stopped", "0.1.0-logged", "0.2.0-stopped", "0.3.0-killed", "0.4.0-logged", "0.5.0-killed", "0.6.0-logged",
+    "0.7.0-logged",
+)  # fmt: skip
 def test_everything_is_there_and_work_goes_on(kept: Kept, daemon: PrivateDaemon) -> None:
     assert "\n".join(differences(kept, read(kept, daemon))) == ""
     daemon.stop()

@@ -31,21 +31,36 @@ def test_a_call_with_a_fixed_cost_gets_batches(desk, way):
 
 
 TROUBLES = {"few": "del jobs[1:]", "raises": "raise MemoryError", "dies": "os._exit(9)", "hangs": "time.sleep(60)"}
+TROUBLES["catches"] = "return [MemoryError()] * len(jobs)"
 
 
-@pytest.mark.long_except("few-plain", "few-mpi", "dies-plain")
+@pytest.mark.long_except("few-plain", "few-mpi", "dies-plain", "catches-mpi")
 @pytest.mark.parametrize("kind", ["plain", "mpi"])
 @pytest.mark.parametrize("trouble", TROUBLES)
 def test_a_task_that_can_only_take_single_jobs_loses_none(desk, kind, trouble):
     write_task(
         desk, kind, "batch=True, max_failures=1, time_limit=3",
         "time.sleep(0.11)",
-        f"if len(jobs) > 1: open('grown', 'w').close(); {TROUBLES[trouble]}",
+        "most = max(comm.allgather(len(jobs)))" if kind == "mpi" else "most = len(jobs)",
+        f"if most > 1: open('grown', 'w').close(); {TROUBLES[trouble]}",
         "return [(job['n'], len(jobs)) for job in jobs]",
     )  # fmt: skip
     log = run_jobs(desk, 30)
     assert (desk.directory / "grown").exists()
     assert log.count("its calls stay small") == (trouble == "few")
+    assert "they run again" in log
+
+
+def test_a_slow_large_call_does_not_leave_the_other_worker_idle(desk):
+    write_task(
+        desk, "plain", "batch=64",
+        "numbers = [job['n'] for job in jobs]",
+        "time.sleep(0.25)",
+        "if 599 in numbers: open('last', 'w').close()",
+        "while 200 in numbers and not os.path.exists('last'): time.sleep(0.01)",
+        "return [(n, len(jobs)) for n in numbers]",
+    )  # fmt: skip
+    run_jobs(desk, 600)
 
 
 def test_a_late_batch_shows_as_running(desk):
