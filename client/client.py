@@ -880,7 +880,7 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
             **options: The `JobOptions`, except `if_exists`.
 
         Raises:
-            JobFailed: The job is dead. The error has the traceback and the rank.
+            JobFailed: The job is dead, and stays in the list of dead jobs. The error has the traceback and the rank.
             JobCancelled: The job was cancelled, or it expired.
             Timeout: The job did not finish in time.
         """

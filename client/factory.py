@@ -28,7 +28,7 @@ def connect(
     password: str | None = None,
     *,
     token: str | None = None,
-    retry_for: Duration = "25s",
+    retry_for: Duration | None = "25s",
     read_only: bool = False,
     name: str | None = None,
     tracing: bool | None = None,
@@ -52,7 +52,7 @@ def connect(
         token: A token (`"pstk1_..."`), which contains both the broker's address and a key.
         retry_for: How long each request keeps looking for a node that can serve it, in seconds, as a `timedelta` or as
             a string such as `"1m"`. An SSH prompt extends this time. If no node answers at first, a warning is logged
-            after 2 seconds.
+            after 2 seconds. `None` waits through any outage, with a warning each minute, which suits a service.
         read_only: If true, any node answers reads from its own copy, which may be out of date (see `Client.staleness`),
             and writes are refused.
         name: The name under which the client appears as the submitter or owner of jobs. The default has the program,
@@ -93,7 +93,7 @@ def connect_async(
     password: str | None = None,
     *,
     token: str | None = None,
-    retry_for: Duration = "25s",
+    retry_for: Duration | None = "25s",
     read_only: bool = False,
     name: str | None = None,
     tracing: bool | None = None,
@@ -128,7 +128,7 @@ def connect_async(
     return Opening(connected)
 
 
-def _checked(retry_for: Duration, read_only: bool, name: str | None) -> tuple[dict[str, Any], int]:
+def _checked(retry_for: Duration | None, read_only: bool, name: str | None) -> tuple[dict[str, Any], int]:
     """Return the arguments of the `hello` request, and `retry_for` in milliseconds.
 
     Raises InvalidArgument, or LimitReached if this process has too few file descriptors left for a client.
@@ -142,7 +142,9 @@ def _checked(retry_for: Duration, read_only: bool, name: str | None) -> tuple[di
     hello: dict[str, Any] = {"version": wire.VERSION, "client": name or _default_name()}
     if read_only:
         hello["read_only"] = True
-    return hello, duration_ms(retry_for, "retry_for")
+    from .connection.base_connection import FOREVER_MS
+
+    return hello, FOREVER_MS if retry_for is None else duration_ms(retry_for, "retry_for")
 
 
 def _default_name() -> str:

@@ -138,7 +138,7 @@ class Broker:
         """
         return list(self._endpoints.values())
 
-    def connect(self, *, retry_for: Duration = "25s", read_only: bool = False, name: str = "test") -> Client:
+    def connect(self, *, retry_for: Duration | None = "25s", read_only: bool = False, name: str = "test") -> Client:
         """Return a client for this broker, which is closed with the broker.
 
         The arguments have the same meaning as in `penstock.connect`.

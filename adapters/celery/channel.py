@@ -280,7 +280,7 @@ class Channel(virtual.Channel):
     def basic_get(self, queue: str, no_ack: bool = False, **options: Any) -> Any:
         name = self._target.name(queue)
         if name not in self._getters:
-            self._getters[name] = self._client.consumer(name, prefetch=0)
+            self._getters[name] = self._client._new_consumer(name, prefetch=0)
         message = self._getters[name].receive(0)
         return None if message is None else self._unpacked(Arrival(message, None), no_ack)
 

@@ -112,7 +112,7 @@ class Puller:
     ) -> None:
         self.deliver = deliver
         self._window = window
-        self._consumer = client.consumer(queues, prefetch=0)
+        self._consumer = client._new_consumer(queues, prefetch=0)
         self._inbox = inbox
         self._keep = keep
         self.stopped = False

@@ -16,6 +16,7 @@ from typing import Any
 
 from ...common.errors import QueueFull
 from ...protocol.queue_options import OPTIONS, QUEUE, RETRY_OPTIONS, Options
+from ...protocol.refusal_texts import BYTES, MESSAGES, Fullness
 from ..rows.cells import AWAITED, JOB_KINDS, PENDING, WAITING_BATCH, PersistentMap
 from ..rows.row_store import END, RowStore
 from .consumer_group import Group
@@ -187,12 +188,12 @@ class Queue:
             held = self.groups[""].unfinished_count(self.next)
             if held + count > options.max_messages:
                 raise QueueFull(
-                    f"queue {self.name} holds {held} of at most {options.max_messages} messages: no room for {count}",
+                    Fullness(held, options.max_messages, MESSAGES, count).describe(self.name),
                     "try again when some are done, or raise max_messages",
                 )
         if options.max_bytes is not None and self.bytes + size > options.max_bytes:
             raise QueueFull(
-                f"queue {self.name} holds {self.bytes} of at most {options.max_bytes} bytes: no room for {size}",
+                Fullness(self.bytes, options.max_bytes, BYTES, size).describe(self.name),
                 "try again when some are done, or raise max_bytes",
             )
 

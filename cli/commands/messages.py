@@ -131,6 +131,7 @@ def pull(
         options.connect() as client,
         client.consumer(name, group=group, start=start, lease=lease, prefetch=0) as consumer,
     ):
+        consumer._unprotect()  # Messages stay unsettled on purpose, and are not to blame if printing fails.
         signals = stop_by_signal(consumer.stop)  # After a signal, closing the consumer releases its messages.
         for messages in _batches(consumer, number, wait):
             for message in messages:

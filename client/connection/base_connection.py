@@ -30,6 +30,7 @@ from .io_loop import IoLoop
 from .steps import Steps, Wait
 
 if TYPE_CHECKING:
+    from ..messages.tracked_sends import SendTracker
     from ..tracing import Tracing
 
 IMPATIENT_SLACK_MS = 500
@@ -41,6 +42,7 @@ ASKING_MS = 2_000  # if `retry_for` is shorter, as in shell completion, ssh must
 # If `retry_for` is shorter, `reach` does not warn that it is still waiting, because its error comes soon.
 PATIENT_MS = 10_000
 ENDLESS_MS = 365 * 86_400_000  # A client that retries for this long has no limit worth mentioning.
+FOREVER_MS = 100 * ENDLESS_MS  # This stands for `retry_for=None`.
 
 Consistency = Literal["primary", "local"]
 
@@ -74,11 +76,13 @@ class BaseConnection(ABC):
         self.session = Session(endpoints, hello, retry_for_ms, random.Random(), self.now_ms(), known, network_id())
         self.credentials = credentials
         self.tracing: Tracing | None = None  # None if tracing is off
+        self.tracker: SendTracker | None = None  # the sends that acks wait for, once the client has a consumer
         self._endpoints, self._hello = list(endpoints), dict(hello)
         self.name: str = self._hello.get("client", "")
         self._local: Self | None = None
         self._io_loop = IoLoop(self.session, credentials)
         self._io_loop.ssh_logins.may_ask = retry_for_ms >= ASKING_MS
+        self._io_loop.logs_outages = retry_for_ms == FOREVER_MS
         self.timers, self.on_session_lost = self._io_loop.timers, self._io_loop.on_session_lost
         _connections.add(self)
 
@@ -134,6 +138,10 @@ class BaseConnection(ABC):
         """Change how long requests keep trying to find a node that will serve them."""
         self.retry_for_ms = retry_for_ms
         self.session.retry_for(retry_for_ms)
+
+    def log_outages(self) -> None:
+        """Log a warning whenever the broker is away for more than a few seconds."""
+        self._io_loop.logs_outages = True
 
     def check(self) -> None:
         """Raise Closed if the client is closed, or was created before a fork."""

@@ -22,6 +22,7 @@ from .socket import NodeSocket
 from .ssh_link import SshLogins
 
 POLL_MAX_MS = 5_000  # the longest time between two runs of the timers
+WARN_MS = 60_000  # the time between two warnings about an outage
 NOT_ATTEMPTED = "cannot even try to connect to"  # the start of the reason if libzmq refuses an endpoint
 FILES = 10  # the file descriptors needed for a connection and its address lookup
 
@@ -57,6 +58,8 @@ class IoLoop:
         self._link = 0  # the value of `session.link`, a connection counter, for which `socket` was opened
         self._epoch = 0
         self.is_closing = False  # If true, the client itself has ended the session.
+        self.logs_outages = False
+        self._warn_ms = 0
 
     def turn(self, now_ms: int) -> bool:
         """Send and receive everything pending, and run the timers that are due.
@@ -152,6 +155,9 @@ class IoLoop:
 
     def _run_timers(self, now_ms: int) -> None:
         self._session.tick(now_ms)
+        if self.logs_outages and now_ms >= self._warn_ms and (outage := self._session.describe_outage(now_ms)):
+            self._warn_ms = now_ms + WARN_MS
+            log.warning("%s", outage)
         for timer in list(self.timers):
             if timer.due_ms <= now_ms:
                 timer.tick(now_ms)

@@ -13,7 +13,7 @@ from typing import Any
 
 from ...common.errors import InvalidArgument, PenstockError, Timeout
 from ...common.units import Duration
-from ...protocol.job_status import UNFINISHED
+from ...protocol.job_status import UNFINISHED, JobStatus
 from ...protocol.limits import DELAY_MAX_MS
 from ..connection.background import Background
 from ..connection.base_connection import BaseConnection
@@ -50,11 +50,11 @@ def _call(
     # reply.
     wait_ms = deadline.wait_ms(round(idle.PATIENCE_S * 1000))
     asked = {"queue": queue, "wait_ms": wait_ms, **properties}
-    abandon = None if keep else lambda answer: _abandon(_job_args(queue, answer))
+    abandon = None if keep else lambda answer: _abandon(connection, _job_args(queue, answer))
     request = yield Request("call", asked, payload, wait_ms=wait_ms, orphaned=abandon)
     offset = int(request.body["offset"])
     job_args = _job_args(queue, request)
-    abandon = None if keep else lambda _: _abandon(job_args)
+    abandon = None if keep else lambda _: _abandon(connection, job_args)
     if request.body["status"] in UNFINISHED and not deadline.over:
         Background(connection, idle.look(queue, offset))
     while (status := request.body["status"]) in UNFINISHED or (bounded and request.body.get("reason") == TTL_OVER):
@@ -71,7 +71,8 @@ def _call(
         request = yield Request("job_result", {**job_args, "wait_ms": wait_ms}, wait_ms=wait_ms, orphaned=abandon)
     outcome = JobOutcome.from_answer(queue, offset, request)
     yield from fetch_large([outcome])
-    yield OneWayRequest("job_forget", job_args)
+    if outcome.status != JobStatus.DEAD:  # Its dead letter stays, so lists must go on showing the job.
+        yield OneWayRequest("job_forget", job_args)
     yield from other_code.mark(queue, request.body, [outcome])
     outcome._unpack = spec.unpack
     return outcome.result()
@@ -82,11 +83,22 @@ def _job_args(queue: str, answer: Request) -> dict[str, Any]:
 
 
 def _give_up(job_args: Mapping[str, Any]) -> Steps[None]:
-    with contextlib.suppress(InvalidArgument):  # the job has just finished; the caller still gets Timeout
+    """Cancel and delete the job of a caller who has stopped waiting, unless the job is dead by now."""
+    try:
         yield Request("job_cancel", job_args)
+    except InvalidArgument:  # The job has just finished.
+        if (yield Request("job_result", job_args)).body["status"] == JobStatus.DEAD:
+            return
     yield OneWayRequest("job_forget", job_args)
 
 
-def _abandon(job_args: Mapping[str, Any]) -> list[Request]:
-    """Return the requests that cancel and delete a job. The connection sends them if the caller has stopped waiting."""
-    return [Request(op, job_args) for op in ("job_cancel", "job_forget")]
+def _abandon(connection: BaseConnection, job_args: Mapping[str, Any]) -> list[Request]:
+    """Return the requests that do the same as `_give_up`. The connection sends them if the caller was cancelled."""
+
+    def forget(asked: Request) -> None:
+        if asked.error is None and asked.body["status"] != JobStatus.DEAD:
+            connection.ask(Request("job_forget", job_args))
+
+    return [
+        Request("job_cancel", job_args, then=lambda _: connection.ask(Request("job_result", job_args, then=forget)))
+    ]

@@ -68,7 +68,8 @@ class Settlement:
     def add(self, ranges: Sequence[Range], bodies: Sequence[bytes] | None) -> None:
         """Add ranges of messages, with their results if the operation has results."""
         self.ranges += ranges
-        self.count += sum(count for _, count in ranges)
+        for _, count in ranges:
+            self.count += count
         if bodies is not None and self.bodies is not None:
             self.bodies += bodies
             self.size += sum(map(len, bodies))

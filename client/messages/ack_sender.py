@@ -92,7 +92,7 @@ class AckSender:
 
     def needs(self, delivery: Delivery) -> bool:
         """Return whether a lease must still be renewed although all its messages are settled."""
-        return False
+        return delivery.held > 0
 
     def loss(self) -> str:
         """Return a warning about unconfirmed acks for when the program exits, or "" if there are none."""
@@ -127,12 +127,13 @@ class AckSender:
             settlements.append(failed)
         return settlements
 
-    def complete_with(self, message: BaseMessage, result: bytes, outputs: Mapping[str, Sequence[bytes]]) -> Settlement:
+    def complete_with(
+        self, delivery: Delivery, index: int, result: bytes, outputs: Mapping[str, Sequence[bytes]]
+    ) -> Settlement:
         """Complete one message and append `outputs` to other queues, atomically.
 
         If the broker refuses the request, the application can settle the message again.
         """
-        delivery, index = message._delivery, message._index
         bodies = [body for some in outputs.values() for body in some]
         counts = [[queue, len(some)] for queue, some in outputs.items() if some]
         settlement = Settlement("complete", delivery.lease, {"outputs": counts}, [])
@@ -200,6 +201,9 @@ class AckSender:
         if self._acks.gathered:
             for settlement in self._acks.take():
                 self._send(settlement)
+
+    def _send_last(self) -> None:
+        self.send_open()
 
     def push_if_due(self) -> None:
         """Send the collected acks and other settlements if no request is in flight, or if many have collected."""

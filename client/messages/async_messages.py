@@ -7,7 +7,7 @@ with the same parameters and docstring. Only behavior that differs in an event l
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Coroutine, Generator
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Generator
 from typing import Any, Concatenate, ParamSpec
 
 from ...common.units import Duration
@@ -19,6 +19,7 @@ from .events import BaseWatch, Event
 from .message import BaseMessage
 from .producer import BaseProducer, Producer
 from .receipt import AckReceipt, BaseAckReceipt, BaseReceipt, Receipt
+from .tracked_sends import OF_TASK, SendTracker
 
 P = ParamSpec("P")
 
@@ -58,7 +59,7 @@ def _with_room(
 
     async def call(self: Any, *args: P.args, **kwargs: P.kwargs) -> Any:
         receipt = method(self, *args, **kwargs)
-        if self._batcher.is_crowded:
+        if self._batcher.is_crowded or (self._batcher.parked and not self._has_room()):
             await self._run(self._room())
         elif self._batcher.open is None:  # a batch was just sent: let the event loop write it to the socket
             await asyncio.sleep(0)
@@ -91,9 +92,9 @@ class AsyncProducer(AsyncMethods, BaseProducer[AsyncReceipt], AsyncClosing):
 class AsyncMessage(BaseMessage):
     """The asyncio version of `Message`, a received message. Await its methods.
 
-    Settle each message once, with `ack`, `complete`, `nack`, `reject` or `release`. An unsettled message is delivered
-    again when its lease ends. These methods return a receipt at once. Awaiting the receipt confirms that the operation
-    is durable, or raises `LeaseLost`.
+    Settle each message once, with `ack`, `complete`, `nack`, `reject` or `release`. An unsettled message stays leased
+    while its consumer renews the lease. These methods return a receipt at once. Awaiting the receipt confirms that the
+    operation is durable, or raises `LeaseLost`.
 
     Attributes:
         body: The content of the message, as bytes.
@@ -142,12 +143,12 @@ class AsyncConsumer(AsyncMethods, BaseConsumer[AsyncMessage, AsyncAckReceipt], A
 
     size = awaited(Consumer.size)
 
-    async def __aiter__(self) -> AsyncIterator[AsyncMessage]:
-        """Yield messages until `stop` is called."""
-        while not self._stopped:
-            message = await self.receive()
-            if message is not None:
-                yield message
+    def __aiter__(self) -> AsyncIterator[AsyncMessage]:
+        """Yield messages until `stop` is called. A timeout around `anext` does not end the iteration."""
+        return _Messages(self)
+
+    def _make_tracker(self) -> SendTracker:
+        return SendTracker(OF_TASK, lambda: id(asyncio.current_task()))
 
     ack = awaited(Consumer.ack, AsyncAckReceipt)
     ack_many = awaited(Consumer.ack_many, AsyncAckReceipt)
@@ -164,6 +165,27 @@ class AsyncConsumer(AsyncMethods, BaseConsumer[AsyncMessage, AsyncAckReceipt], A
     extend = awaited(Consumer.extend, AsyncAckReceipt)
     flush = awaited(Consumer.flush)
     close = awaited(Consumer.close)
+
+
+class _Messages(AsyncGenerator[AsyncMessage, None]):
+    """An iteration over a consumer. Unlike a real generator, it survives a cancelled wait."""
+
+    def __init__(self, consumer: AsyncConsumer) -> None:
+        self._consumer = consumer
+        self._is_closed = False
+
+    async def __anext__(self) -> AsyncMessage:
+        while not (self._is_closed or self._consumer._stopped):
+            if messages := await self._consumer.receive_many(1):
+                return messages[0]
+        raise StopAsyncIteration
+
+    async def asend(self, value: None) -> AsyncMessage:
+        return await anext(self)
+
+    async def athrow(self, *error: Any) -> AsyncMessage:  # type: ignore[override]
+        self._is_closed = True
+        raise error[0]
 
 
 class AsyncWatch(AsyncReader[Event], BaseWatch):

@@ -23,7 +23,7 @@ log = logging.getLogger("penstock")
 
 
 class Sender(Protocol):
-    """The interface that a producer and an AckSender offer to the exit handler."""
+    """The interface that a producer, `AckSender` and `HeldAcks` offer to the exit handler."""
 
     @property
     def connection(self) -> BaseConnection:
@@ -33,8 +33,8 @@ class Sender(Protocol):
     def is_answered(self) -> bool:
         """Whether the broker has answered everything that was sent."""
 
-    def send_open(self) -> None:
-        """Send the messages or acks that are still waiting to be batched."""
+    def _send_last(self) -> None:
+        """Send the messages or acks that are still waiting to be batched, and stop repeating refused messages."""
 
     def loss(self) -> str:
         """Return a sentence that describes what was refused or is unanswered, or "" if nothing is."""
@@ -78,7 +78,7 @@ def finish() -> None:
 def _finish(sender: Sender, connection: Connection, deadline_s: float) -> None:
     try:
         with connection.lock:
-            sender.send_open()
+            sender._send_last()
             connection.wait(lambda: sender.is_answered, max(0.0, deadline_s - time.monotonic()))
     except PenstockError as error:
         log.debug("at the end of the program: %s", error)  # `finish` logs what may have been lost

@@ -2,7 +2,8 @@
 
 A consumer has two parts. `Prefetcher` pulls messages ahead of the application and renews their leases. `AckSender`
 sends acks in batches. This class connects them: `_take` hands prefetched messages to the application, `_settle` hands
-acks to the sender, and deliveries report changes to their leases through `cancel`, `lose` and `keep`.
+acks to the sender, and deliveries report changes to their leases through `cancel`, `lose` and `keep`. An ack that
+follows unconfirmed sends first waits in `HeldAcks`.
 
 Methods that wait, such as `_flush`, are generators of steps. `Consumer` runs them in the calling thread, and
 `AsyncConsumer` in an event loop.
@@ -10,6 +11,8 @@ Methods that wait, such as `_flush`, are generators of steps. `Consumer` runs th
 
 from __future__ import annotations
 
+import sys
+import threading
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Generic, TypeAlias, TypeVar
 
@@ -23,10 +26,13 @@ from ..types.checks import several
 from .ack_batcher import Settlement
 from .ack_sender import AckSender
 from .delivery import Delivery
+from .held_acks import HeldAcks, Hold
 from .large_bodies import with_whole_bodies
 from .message import BaseMessage, runs_of
 from .prefetch import Prefetcher
 from .receipt import BaseAckReceipt, timed_out
+from .tracked_sends import OF_THREAD, Outputs, SendTracker
+from .unsettled import UnsettledMessages, may_be_fault_of_message
 
 M = TypeVar("M", bound=BaseMessage)
 R = TypeVar("R", bound=BaseAckReceipt)
@@ -75,6 +81,23 @@ class BaseConsumer(Generic[M, R]):
         self._prefetcher = self._PREFETCHER(
             self, connection, self._ack_sender, self._source_args, lease_ms, prefetch, renew
         )
+        self._held = HeldAcks(self)
+        self._unsettled = UnsettledMessages(self, lease_ms)
+        self._outer_error: BaseException | None = None
+
+    def _make_tracker(self) -> SendTracker:
+        return SendTracker(OF_THREAD, threading.get_ident)
+
+    def _protect(self) -> None:
+        """Let acks wait for earlier sends, and look after unsettled messages. Pools and Celery have their own rules."""
+        self._outer_error = sys.exception()  # An error that is already being handled is not about any message.
+        with self._lock:
+            tracker = self._connection.tracker = self._connection.tracker or self._make_tracker()
+            tracker.consumers.add(self)
+            self._prefetcher.tracker, self._prefetcher.on_renewal = tracker, self._unsettled.review
+
+    def _unprotect(self) -> None:
+        self._prefetcher.tracker = self._prefetcher.on_renewal = None
 
     @property
     def queue(self) -> str:
@@ -189,6 +212,9 @@ class BaseConsumer(Generic[M, R]):
     def _receive_many(self, limit: int, timeout: Duration | None) -> Steps[list[M]]:
         deadline = Deadline(timeout)
         while True:
+            if self._held.count >= self._held.limit and not (yield from self._held.wait_for_room(deadline.left_s)):
+                self._check()
+                return []
             yield from self._prefetcher.wait(limit, deadline, lambda: self._stopped or self._closed)
             self._check()
             with self._lock:
@@ -213,27 +239,39 @@ class BaseConsumer(Generic[M, R]):
         """Send the collected acks, and wait until `ready()`. This generator is for internal use by receipts."""
         self._connection.check()
         with self._lock:
+            if self._held.count:
+                self._held.hasten(is_final=False)
             self._ack_sender.send_open()
+        if self._held.count and timeout_s is None and not (yield Wait(ready, self._connection.retry_for_ms / 1000)):
+            with self._lock:
+                self._held.hasten(is_final=True)
         in_time: bool = yield Wait(ready, timeout_s)
         return in_time
 
     def _flush(self, timeout: Duration | None) -> Steps[None]:
         timeout_s = Deadline(timeout).timeout_s
-        if not (yield from self.settle_until(lambda: self._ack_sender.is_answered, timeout_s)):
+        if not (yield from self.settle_until(lambda: self._held.is_answered, timeout_s)):
             raise timed_out(f"the replies for {self._name()}", timeout_s)
         with self._lock:
             prefetcher = self._prefetcher
             lost, prefetcher.lost_error = prefetcher.lost_error, None
-            error = self._ack_sender.refusal() or lost
+            refusal, self._held.error = self._held.error, None
+            error = self._ack_sender.refusal() or lost or (None if self._closed else refusal)
         if error is not None:
             raise error
 
     def _close(self) -> Steps[None]:
         if self._closed:
             return
+        error = None if sys.exception() is self._outer_error else sys.exception()
         self.retire()
         if self._connection.dead is None:
             yield Wait(lambda: not self._prefetcher.pulling)
+        if self._connection.dead is None and self._held.count:
+            yield from self._held.finish(has_crashed=error is not None)
+        tracker = self._prefetcher.tracker if self._connection.dead is None else None
+        if tracker and error is not None and error is not tracker.closing_error and may_be_fault_of_message(error):
+            yield from self._unsettled.fail(error)
         if self._connection.dead is None:
             yield from self._flush(None)
 
@@ -246,6 +284,16 @@ class BaseConsumer(Generic[M, R]):
         self._prefetcher.pull_if_low()
         return messages
 
+    def _find_outputs(self, delivery: Delivery, first: int, end: int) -> Outputs | None:
+        """Return the unconfirmed sends that an ack of the messages at the indexes [first, end) depends on."""
+        tracker = self._prefetcher.tracker
+        if tracker is None or not tracker.has_sends:
+            return None
+        _, clock, receiver, _ = take = delivery.take_of(first)
+        if end - first == 1 or take is delivery.take_of(end - 1):
+            return tracker.find_outputs(clock, (receiver,))
+        return tracker.find_outputs(clock, (*dict.fromkeys(delivery.take_of(at)[2] for at in range(first, end)),))
+
     def _check_mine(self, delivery: Delivery) -> None:
         if delivery.consumer is not self:
             raise InvalidArgument(
@@ -257,6 +305,7 @@ class BaseConsumer(Generic[M, R]):
     def keep(self, delivery: Delivery) -> None:
         """Keep renewing a delivery's lease, because one of its messages is unsettled again. For internal use."""
         self._prefetcher.open[delivery.lease] = delivery
+        self._prefetcher.start_renewing()
 
     def cancel(self, delivery: Delivery, first: int, count: int) -> None:
         """Mark `count` jobs from offset `first` as cancelled, and call `on_cancelled`. For internal use."""
@@ -289,7 +338,7 @@ class BaseConsumer(Generic[M, R]):
     ) -> R:
         self._check()
         messages = several(messages, "messages", "messages")
-        settlements: list[Settlement] = []
+        settlements: list[Settlement | Hold] = []
         ack_sender, leases = self._ack_sender, self._prefetcher.open
         with self._lock:
             at = 0
@@ -297,7 +346,11 @@ class BaseConsumer(Generic[M, R]):
                 delivery, first, end = run
                 self._check_mine(delivery)
                 count = end - first
-                settlements += ack_sender.settle(op, run, args, None if bodies is None else bodies[at : at + count])
+                results = None if bodies is None else bodies[at : at + count]
+                if op in ("ack", "complete") and (outputs := self._find_outputs(delivery, first, end)):
+                    settlements += self._held.add(run, outputs, results)
+                else:
+                    settlements += ack_sender.settle(op, run, args, results)
                 if delivery.left == 0 and not delivery.lost_why and not ack_sender.needs(delivery):
                     leases.pop(delivery.lease, None)
                 at += count

@@ -15,6 +15,7 @@ from ..types.message_options import Shape
 
 if TYPE_CHECKING:
     from ..tracing import SendSpan
+    from .tracked_sends import TrackedBatch
 
 BATCH_MAX = 1_000  # the default number of messages in a full batch
 BATCH_BYTES = 256 * 2**10
@@ -35,6 +36,7 @@ class Batch:
         "error_seen",
         "full",
         "headers",
+        "is_checked",
         "log_index",
         "max_bytes",
         "max_messages",
@@ -44,6 +46,7 @@ class Batch:
         "size",
         "span",
         "times",
+        "tracked",
     )
 
     def __init__(
@@ -69,6 +72,8 @@ class Batch:
         self.error: PenstockError | None = None
         self.error_seen = False  # true once the error has been raised to the application
         self.span: SendSpan | None = None  # the tracing span, or None if tracing is off
+        self.is_checked = False  # true if Penstock itself sends the batch, and so will look at its receipt
+        self.tracked: TrackedBatch | None = None  # set while acks may depend on the batch, and after a refusal
 
     def add(self, body: bytes, size: int, header: Header = None) -> int:
         """Add a message of `size` bytes, and return its index in the batch."""
@@ -118,6 +123,7 @@ class Batcher:
         self.open: Batch | None = None
         self.in_flight: dict[Batch, None] = {}  # used as an ordered set
         self.in_flight_bytes = 0
+        self.parked: set[Batch] = set()  # the batches of `in_flight` that are in a backlog, which has its own limit
         self.is_crowded = False
         self._linger_ms = linger_ms
         self._max, self._bytes = batch_max, batch_bytes
@@ -150,14 +156,28 @@ class Batcher:
         batch.sent = True
         self.in_flight[batch] = None
         self.in_flight_bytes += batch.size
-        self.is_crowded = len(self.in_flight) >= IN_FLIGHT_MAX or self.in_flight_bytes >= IN_FLIGHT_BYTES
+        if len(self.in_flight) >= IN_FLIGHT_MAX or self.in_flight_bytes >= IN_FLIGHT_BYTES:
+            self._count()
+
+    def park(self, batch: Batch) -> None:
+        """Record that a backlog has taken over this batch."""
+        self.parked.add(batch)
+        self.in_flight_bytes -= batch.size
+        self._count()
+
+    def _count(self) -> None:
+        on_the_way = len(self.in_flight) - len(self.parked)
+        self.is_crowded = on_the_way >= IN_FLIGHT_MAX or self.in_flight_bytes >= IN_FLIGHT_BYTES
 
     def answered(self, batch: Batch, offset: int, log_index: int, error: PenstockError | None) -> None:
         """Record the broker's reply, and free the batch's messages, since a receipt may keep the batch alive."""
         del self.in_flight[batch]
-        self.in_flight_bytes -= batch.size
+        if batch in self.parked:
+            self.parked.remove(batch)
+        else:
+            self.in_flight_bytes -= batch.size
         if self.is_crowded:
-            self.is_crowded = len(self.in_flight) >= IN_FLIGHT_MAX or self.in_flight_bytes >= IN_FLIGHT_BYTES
+            self._count()
         batch.bodies, batch.headers, batch.shape, batch.times = [], None, None, []
         batch.offset, batch.log_index = offset, log_index
         batch.error, batch.done = error, True

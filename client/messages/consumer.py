@@ -25,9 +25,9 @@ from .receipt import AckReceipt
 class Message(BaseMessage):
     """A message or job that a consumer has received. It is thread-safe.
 
-    Settle each message once, with `ack`, `complete`, `nack`, `reject` or `release`. An unsettled message is delivered
-    again when its lease ends. These methods return a receipt at once, and the operations are sent in batches. The
-    receipt's `wait` confirms that the operation is durable, or raises `LeaseLost`.
+    Settle each message once, with `ack`, `complete`, `nack`, `reject` or `release`. An unsettled message stays leased
+    while its consumer renews the lease. These methods return a receipt at once, and the operations are sent in batches.
+    The receipt's `wait` confirms that the operation is durable, or raises `LeaseLost`.
 
     Attributes:
         body: The content of the message, as bytes.
@@ -42,6 +42,9 @@ class Message(BaseMessage):
 
     def ack(self) -> AckReceipt:
         """Acknowledge the message, so that it is not delivered again, and return a receipt.
+
+        The ack waits in the background until the messages are durable that you have sent through the same client since
+        you received this message.
 
         An acked job has no result. It is `"done"` until the broker restarts, and `"expired"` afterwards. Use `complete`
         to store a result.
@@ -159,7 +162,7 @@ class Consumer(SyncMethods, BaseConsumer[Message, AckReceipt], Closing):
             duration_ms(timeout, "timeout")
         self._check()
         with self._lock:
-            if self._prefetcher.buffered and not self._prefetcher.has_stubs:
+            if self._prefetcher.buffered and not self._prefetcher.has_stubs and self._held.count < self._held.limit:
                 return self._take(1)[0]
         return self._run(self._receive(timeout))
 
@@ -174,7 +177,7 @@ class Consumer(SyncMethods, BaseConsumer[Message, AckReceipt], Closing):
             duration_ms(timeout, "timeout")
         self._check()
         with self._lock:
-            if self._prefetcher.buffered and not self._prefetcher.has_stubs:
+            if self._prefetcher.buffered and not self._prefetcher.has_stubs and self._held.count < self._held.limit:
                 return self._take(limit)
         return self._run(self._receive_many(limit, timeout))
 
@@ -260,8 +263,11 @@ class Consumer(SyncMethods, BaseConsumer[Message, AckReceipt], Closing):
         self._check()
         packed, outputs = values.pack(result), checked_outputs(outputs)
         with self._lock:
-            self._check_mine(message._delivery)
-            return self.RECEIPT(self, [self._ack_sender.complete_with(message, packed, outputs)])
+            delivery, index = message._delivery, message._index
+            self._check_mine(delivery)
+            if sent := self._find_outputs(delivery, index, index + 1):
+                return self.RECEIPT(self, self._held.add((delivery, index, index + 1), sent, [packed], outputs))
+            return self.RECEIPT(self, [self._ack_sender.complete_with(delivery, index, packed, outputs)])
 
     def started(self, message: BaseMessage) -> AckReceipt:
         """Report that a job has started, which changes its status to `"running"`, and return a receipt."""
@@ -327,7 +333,8 @@ class Consumer(SyncMethods, BaseConsumer[Message, AckReceipt], Closing):
     def close(self) -> None:
         """Give back the prefetched messages, flush, and close the consumer.
 
-        Received messages that you have not settled stay leased until their lease ends or the client is closed. This
-        raises the errors of `flush`, but the consumer is closed in any case.
+        Received messages that you have not settled stay leased until their lease ends or the client is closed. But if
+        an exception is being handled, the message in hand has failed, unless the cause is Ctrl-C, a cancellation or the
+        broker. This raises the errors of `flush`, but the consumer is closed in any case.
         """
         return self._run(self._close())

@@ -128,8 +128,11 @@ def runs_of(messages: Sequence[BaseMessage]) -> list[tuple[Delivery, int, int]]:
     Each run is (delivery, first index, end index). Messages that are in delivery order are compared in bulk, which
     takes 5 ns per message.
     """
-    runs: list[tuple[Delivery, int, int]] = []
     position, total = 0, len(messages)
+    if total == 1:
+        message = messages[0]
+        return [(message._delivery, message._index, message._index + 1)]
+    runs: list[tuple[Delivery, int, int]] = []
     given = messages if type(messages) is list else list(messages)
     while position < total:
         message = given[position]

@@ -31,6 +31,7 @@ from .ack_sender import AckSender
 from .delivery import Delivery, DeliveryOwner
 from .message import BaseMessage
 from .pace import AHEAD_MS, HELD_UP, LOOK_MS, Pace
+from .tracked_sends import SendTracker
 
 PARK_MS = 20_000  # how long the broker may hold a pull that finds no message
 PAUSE_MS = 200  # the pause before the next pull if the broker answered immediately with no messages
@@ -61,6 +62,9 @@ class Prefetcher:
         self.error: PenstockError | None = None  # why the last pull failed
         self.lost_error: LeaseLost | None = None  # the error for the first lease that was lost since the last flush
         self.lost = 0  # the number of received messages whose lease ended before they were settled
+        self.tracker: SendTracker | None = None  # None if the consumer's owner has its own rules, as a pool does
+        self.asked_at = 0  # the tracker's clock when the application last waited for messages
+        self.on_renewal: Callable[[int], None] | None = None  # called with the time
         self._consumer = consumer
         self._connection = connection
         self._ack_sender = ack_sender
@@ -88,6 +92,9 @@ class Prefetcher:
         """Wait until there are messages, or `stopped()`, or the deadline. Raises the error of the last pull."""
         if self.error is not None and self.error.retryable:
             self.error = None  # the error is from an earlier wait, and a new pull may succeed
+        if self.tracker is not None:
+            with self._connection.lock:
+                self.asked_at = self.tracker.note_receive().asked_at
 
         def ready() -> bool:
             return bool(self.buffered) or self.error is not None or stopped()
@@ -160,11 +167,14 @@ class Prefetcher:
     def take(self, limit: int) -> list[Any]:
         """Remove and return up to `limit` messages from the buffer."""
         messages: list[BaseMessage] = []
-        buffer = self._buffer
+        buffer, total = self._buffer, limit if limit < self.buffered else self.buffered
+        trail = None if self.tracker is None else self.tracker.note_receive()
         while limit and buffer:
             delivery = buffer[0]
             first = delivery.taken
             some = delivery.messages[first : first + limit]
+            if trail is not None:
+                delivery.takes.append((first, trail.asked_at, trail, total))
             delivery.taken += len(some)
             limit -= len(some)
             messages = messages + some if messages else some
@@ -219,7 +229,7 @@ class Prefetcher:
             ranges = delivery.offsets(delivery.taken, end)
             delivery.settle(delivery.taken, end)
             self._ack_sender.release(delivery.lease, ranges)
-            if delivery.left == 0:
+            if delivery.left == 0 and not delivery.held:
                 self.open.pop(delivery.lease, None)
         self._buffer.clear()
         self.buffered = 0
@@ -271,14 +281,20 @@ class Prefetcher:
         self._buffer.append(delivery)
         self.has_stubs |= delivery.has_stubs
         self.buffered += len(delivery.messages)
-        if self._renew and self._renew_ms == NEVER_MS:
-            self._renew_ms = self._set_due(self._connection.now_ms() + self._lease_ms // 3)
+        if self._renew:
+            self.start_renewing()
         if self._pace is not None and self._look_ms == NEVER_MS:
             self._taken_before = self._taken
             self._look_ms = self._set_due(self._connection.now_ms() + LOOK_MS)
         self.pull_if_low()
 
     # -- leases ----------------------------------------------------------------------------------------------------
+
+    def start_renewing(self) -> None:
+        """Set the timer that renews leases. Without `renew`, it renews only the leases with held acks."""
+        if self._renew_ms == NEVER_MS or not self._renew:  # Without `renew`, most of the lease may be used up.
+            delay_ms = self._lease_ms // 3 if self._renew else min(PAUSE_MS, self._lease_ms // 3)
+            self._renew_ms = self._set_due(min(self._renew_ms, self._connection.now_ms() + delay_ms))
 
     def tick(self, now_ms: int) -> None:
         """Run the timers: renew leases, pull again after a pause, and release prefetched messages that are stuck."""
@@ -289,9 +305,11 @@ class Prefetcher:
             self.pull_if_low()
         if now_ms >= self._renew_ms:
             self._renew_ms = NEVER_MS
-            if self.open:
+            if self.on_renewal is not None:
+                self.on_renewal(now_ms)
+            if leases := [lease for lease, delivery in self.open.items() if self._renew or delivery.held]:
                 self._renew_ms = now_ms + max(1, self._lease_ms // 3)
-                args = {"leases": list(self.open), "lease_ms": self._lease_ms}
+                args = {"leases": leases, "lease_ms": self._lease_ms}
                 self._connection.ask(Request("extend", args, then=self._renewed))
         self.due_ms = min(self._pull_ms, self._renew_ms, self._look_ms)
 
@@ -327,7 +345,8 @@ class Prefetcher:
 
         It can still be in the buffer if its jobs were cancelled.
         """
-        self.open.pop(delivery.lease, None)
+        if not delivery.held:
+            self.open.pop(delivery.lease, None)
         if delivery in self._buffer:
             self.buffered -= len(delivery.settled) - delivery.taken
             self._buffer.remove(delivery)

@@ -2,19 +2,22 @@
 
 `send` adds a message to the open batch, and `Batcher` decides when to send it. A batch is one `append` request, which
 the broker accepts or refuses as a whole. A message's receipt refers to its batch, and knows the offset once the batch
-is answered. `flush` and `close` raise any refusal that no receipt has reported.
+is answered. `flush` and `close` raise any refusal that no receipt has reported, and the log gets it too. If
+an ack depends on a refused batch, a `Backlog` repeats the batch.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
-from functools import partial
+import logging
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import cached_property, partial
 from typing import Any, Generic, TypeVar, Unpack
 
 from ...common.errors import Closed, InvalidArgument, PenstockError, TooLarge, shown
 from ...common.units import Duration, duration_ms, size_bytes
 from ...protocol import wire
 from ...protocol.operations import ONCE
+from ..connection.alarm import Alarm
 from ..connection.base_connection import BaseConnection
 from ..connection.closing import Closing
 from ..connection.steps import Deadline, Steps, Wait
@@ -26,16 +29,22 @@ from ..types.headers import Header, Headers, many_headers, one_header, with_own,
 from ..types.message_options import BatchOptions, Properties, SendOptions, Shape, pack_batch, pack_properties
 from ..types.queues import has_room
 from . import at_exit
+from .backlog import Backlog
 from .batcher import BATCH_BYTES, BATCH_MAX, MESSAGE_OVERHEAD, Batch, Batcher
-from .in_order import PART_MAX, InOrder, Sent, parts
+from .held_acks import wake
+from .in_order import PART_MAX, InOrder, Sent, args_of, parts
 from .receipt import BaseReceipt, Receipt, timed_out
-from .refusals import Refusals
+from .refusals import LOOK_MS, REFUSED_MAX, WARN_MS, Part, Refusals
+from .tracked_sends import TrackedBatch
 
 R = TypeVar("R", bound=BaseReceipt)
 
 NEVER_MS = 2**62
 CLOSE = "close the producer before exiting to get errors as exceptions"
 NO_ARGS: Mapping[str, Any] = {}
+NOT_STORED: Mapping[str, Any] = {"offset": -1, "index": 0}
+
+log = logging.getLogger("penstock")
 
 
 class OneOptions(SendOptions, total=False):
@@ -72,9 +81,19 @@ class BaseProducer(Generic[R]):
         self._batcher = Batcher(self._linger_ms, min(batch_max, session.max_batch), batch_size)
         self._dead: PenstockError | None = None
         self._refused = Refusals()
+        self._waits_later = False  # true for the producer of an executor, which reads all its receipts
+        self._warn_ms = 0
         at_exit.register()
-        if self._linger_ms:
-            connection.timers.append(self)
+
+    @cached_property
+    def _backlog(self) -> Backlog:
+        tracker = self._connection.tracker
+        backlog: Backlog = tracker.backlogs.setdefault(self.queue, Backlog(self._connection, tracker, self.queue))
+        return backlog
+
+    @cached_property
+    def _log_alarm(self) -> Alarm:
+        return Alarm(self._connection, self._log_refusals)
 
     @property
     def closed(self) -> bool:
@@ -127,7 +146,7 @@ class BaseProducer(Generic[R]):
 
         def send(bodies: list[bytes]) -> Steps[R]:
             batch = Batch(Shape(args) if args else None)
-            batch.bodies, batch.headers = bodies, headers
+            batch.bodies, batch.headers, batch.is_checked = bodies, headers, True
             receipt = self._send_batch(batch)
             yield from self._room()
             return receipt
@@ -159,18 +178,32 @@ class BaseProducer(Generic[R]):
         return order.sent
 
     def _room(self) -> Steps[None]:
-        if self._batcher.is_crowded:
-            yield Wait(lambda: not self._batcher.is_crowded)
+        if self._batcher.is_crowded or self._batcher.parked:
+            yield Wait(self._has_room)
 
-    def _flush(self, timeout: Duration | None) -> Steps[None]:
+    def _has_room(self) -> bool:
+        return not self._batcher.is_crowded and not (self._batcher.parked and self._backlog.is_heavy)
+
+    def _send_last(self) -> None:
+        """Send the open batch, and make the next refusal of each batch final. The lock must be held."""
+        self.send_open()
+        for batch in self._batcher.in_flight:
+            if batch.tracked is not None:
+                batch.tracked.hasten(is_final=True)
+
+    def _flush(self, timeout: Duration | None, is_closing: bool = False) -> Steps[None]:
         timeout_s = Deadline(timeout).timeout_s
         self._connection.check()
         with self._lock:
-            self.send_open()
+            self._send_last()
             batches = list(self._batcher.in_flight)
         if not (yield Wait(lambda: all(batch.done for batch in batches), timeout_s)):
             raise timed_out(f"the replies for {self._name()}", timeout_s)
         with self._lock:
+            # The error of `close` comes too late for the program to make up for it, so its acks do not stand.
+            if self._refused.batches and not is_closing and (tracker := self._connection.tracker) is not None:
+                for batch, share in tracker.find_trail().shares.items():
+                    share.is_told |= share.tracked.producer is self and batch.error is not None
             self._refused.raise_first()
 
     def _close(self) -> Steps[None]:
@@ -178,13 +211,16 @@ class BaseProducer(Generic[R]):
             return
         try:
             if self._connection.dead is None:
-                yield from self._flush(None)
+                yield from self._flush(None, is_closing=True)
+        except PenstockError as error:
+            if self._connection.tracker is not None:
+                self._connection.tracker.closing_error = error
+            raise
         finally:
             self._dead = Closed(f"{self._name()} is closed", "create a new one")
             at_exit.unfinished.discard(self)
             with self._lock:
-                if self in self._connection.timers:
-                    self._connection.timers.remove(self)
+                self._stop_timer()
 
     def _can_send(self, messages: int) -> Steps[bool]:
         mine = self._unanswered()
@@ -203,10 +239,13 @@ class BaseProducer(Generic[R]):
             index = batch.add(body, size, header)
             if shape is not None and shape.clock:
                 batch.times.append(time_ms)
+            make_receipt = self._receipt  # `self._receipt(...)` would use Python's slower lookup for method calls
+            receipt = make_receipt(self, batch, index)
+            if self._connection.tracker is not None and not self._waits_later:
+                self._connection.tracker.note_send(self, batch, index, receipt)
             if batch.full or index == 0 or self._linger_ms:
                 self._added(index)
-            receipt = self._receipt  # `self._receipt(...)` would use Python's slower lookup for method calls
-            return receipt(self, batch, index)
+            return receipt
 
     def _send_alone(self, body: bytes, header: Header, properties: Properties, once: str | None) -> R:
         """Send a message in a batch of its own, because the broker applies `id` and `once` checks to a whole batch."""
@@ -231,7 +270,7 @@ class BaseProducer(Generic[R]):
             if batch.shape == shape and is_own and not is_large:
                 return batch
             self._send(batch)
-            if batcher.is_crowded:
+            if batcher.is_crowded or batcher.parked:
                 self._wait_for_room()
         batch = batcher.begin(shape, self._connection.now_ms() if self._linger_ms else 0)
         at_exit.unfinished.add(self)
@@ -245,12 +284,14 @@ class BaseProducer(Generic[R]):
             return
         if batch is not None and (batch.full or not (batcher.in_flight or self._linger_ms)):
             self._send(batch)
-            if batcher.is_crowded:
+            if batcher.is_crowded or batcher.parked:
                 self._wait_for_room()
         elif self._linger_ms:
             self._send_if_due()
         elif index == 0:
             self._connection.listen()  # if the previous batch's reply has arrived, reading it lets this batch be sent
+        if index == 0 and batcher.parked:  # The backlog takes batches before they are full, too.
+            self._wait_for_room()
 
     def _send_batch(self, batch: Batch) -> R:
         batch.size = sum(map(len, batch.bodies)) + MESSAGE_OVERHEAD * len(batch.bodies)
@@ -262,10 +303,13 @@ class BaseProducer(Generic[R]):
                 self._send(self._batcher.open)
             at_exit.unfinished.add(self)
             batch.span = None if self._tracing is None else self._tracing.send(self.queue)
+            receipt = self.RECEIPT(self, batch, 0)
+            if self._connection.tracker is not None and not batch.is_checked:
+                self._connection.tracker.note_send(self, batch, 0, receipt).is_atomic = True
             self._send(batch)
-            if self._batcher.is_crowded:
+            if self._batcher.is_crowded or self._batcher.parked:
                 self._wait_for_room()
-        return self.RECEIPT(self, batch, 0)
+        return receipt
 
     def _wait_for_room(self) -> None:
         """Block while too many batches are unanswered.
@@ -277,8 +321,13 @@ class BaseProducer(Generic[R]):
 
     def tick(self, now_ms: int) -> None:
         """Send the open batch if its `linger` time is over. For internal use."""
-        self.due_ms = NEVER_MS
+        self._stop_timer()
         self._send_if_due()
+
+    def _stop_timer(self) -> None:
+        if self.due_ms != NEVER_MS:
+            self.due_ms = NEVER_MS
+            self._connection.timers.remove(self)
 
     def send_open(self) -> None:
         """Send the open batch without waiting for more messages."""
@@ -291,36 +340,73 @@ class BaseProducer(Generic[R]):
         if batch is not None:
             self._send(batch)
         elif self._linger_ms and (due_ms := self._batcher.due_ms()) is not None:
+            if self.due_ms == NEVER_MS:
+                self._connection.timers.append(self)
             self.due_ms = due_ms
             self._connection.hurry(due_ms)
 
     def _send(self, batch: Batch) -> None:
-        count = len(batch.bodies)
-        headers = None if batch.headers is None else batch.all_headers()
-        if batch.span is None:
-            payload = wire.pack_payload(batch.bodies, headers)
+        if batch.tracked is not None and self._backlog.batches:
+            self._batcher.sent(batch)
+            self._backlog.add_unsent(batch.tracked)
         else:
-            payload = batch.span.pack(batch.bodies, headers, size_max=self._connection.session.max_message)
-        args: dict[str, Any] = {"queue": self.queue, "count": count}
-        if batch.shape is not None:
-            args |= batch.properties()
-        self._batcher.sent(batch)
-        request = Request("append", args, payload, then=partial(self._answered, batch, count))
+            count = len(batch.bodies)
+            self._append(batch, 0, count, partial(self._answered, batch, count))
+
+    def _append(self, batch: Batch, first: int, count: int, then: Callable[[Request], None]) -> None:
+        """Send `count` messages of a batch from the index `first` on."""
+        bodies, properties = batch.bodies, NO_ARGS if batch.shape is None else batch.properties()
+        headers = None if batch.headers is None else batch.all_headers()
+        if batch.sent and count < len(bodies):
+            bodies, headers = bodies[first : first + count], headers and headers[first : first + count]
+            properties = args_of(properties, range(first, first + count))
+        if batch.span is None:
+            payload = wire.pack_payload(bodies, headers)
+        else:
+            payload = batch.span.pack(bodies, headers, size_max=self._connection.session.max_message)
+        if not batch.sent:
+            self._batcher.sent(batch)
+        request = Request("append", {"queue": self.queue, "count": count, **properties}, payload, then=then)
         if self._connection.is_impatient:
             self._connection.limit(request)
         self._connection.ask(request)
 
     def _answered(self, batch: Batch, count: int, request: Request) -> None:
-        body = request.body if request.error is None else {"offset": -1, "index": 0}
-        self._batcher.answered(batch, body["offset"], body["index"], request.error)
+        error = request.error
+        if error is None or batch.tracked is None:
+            self._end(batch, request.body if error is None else NOT_STORED, error, count)
+        elif not self._backlog.add_refused(batch.tracked, error):
+            batch.tracked.parts.append(Part(0, count, -1, error))
+            self._end_in_parts(batch.tracked)
+
+    def _end_in_parts(self, tracked: TrackedBatch) -> None:
+        refused = [part for part in tracked.parts if part.error is not None]
+        count = sum(part.end - part.first for part in refused)
+        self._end(tracked.batch, tracked.batch.answer or NOT_STORED, refused[0].error if refused else None, count)
+
+    def _end(self, batch: Batch, body: Mapping[str, Any], error: PenstockError | None, refused: int) -> None:
+        self._batcher.answered(batch, body["offset"], body["index"], error)
         batch.answer = body
         if batch.span is not None:
-            batch.span.end(request.error)
-        if request.error is not None:
-            self._refused.add(batch, count)
+            batch.span.end(error)
+        if error is not None:
+            self._refused.add(batch, refused, is_logged=not (batch.is_checked or self._waits_later))
+            self._log_alarm.set(max(LOOK_MS, self._warn_ms - self._connection.now_ms()))
+        if (tracked := batch.tracked) is not None:
+            if not tracked.parts:  # Break the cycles of references, so that the memory is freed at once.
+                batch.tracked, tracked.shares = None, []
+            wake(tracked)
         if self._batcher.open is not None:
             self._send_if_due()
         elif not self._batcher.in_flight and not self._refused.batches:
+            at_exit.unfinished.discard(self)
+
+    def _log_refusals(self) -> None:
+        if warning := self._refused.describe_new(self.queue):
+            self._warn_ms = self._connection.now_ms() + WARN_MS
+            log.warning("%s", warning)
+        # A dropped producer stays alive so that closing the client raises its refusal, but they must not pile up.
+        if self.is_answered and (not self._refused.batches or len(at_exit.unfinished) > REFUSED_MAX):
             at_exit.unfinished.discard(self)
 
     def _why_dead(self) -> PenstockError:
@@ -345,7 +431,8 @@ class Producer(SyncMethods, BaseProducer[Receipt], Closing):
     `flush` and `close` wait for that.
 
     A batch that would exceed a queue's limit is refused as a whole. With small limits, wait for each receipt, or check
-    `can_send`.
+    `can_send`. If you send between receiving a message and acknowledging it, the client repeats refused messages, and
+    the ack waits for them. Any other refusal that you do not look at is logged.
 
     Attributes:
         queue: The name of the queue or topic.
@@ -495,8 +582,6 @@ class Producer(SyncMethods, BaseProducer[Receipt], Closing):
         """
         return self._run(self._close())
 
-    _waits_later = False
-
     def _gather_at_once(self, body: bytes, header: Header, shape: Shape) -> Receipt:
         """Add a message to the open batch without blocking.
 
@@ -506,10 +591,10 @@ class Producer(SyncMethods, BaseProducer[Receipt], Closing):
         return self._gather(body, header, shape)
 
     def _wait_if_crowded(self) -> None:
-        if self._batcher.is_crowded:
+        if self._batcher.is_crowded or self._batcher.parked:
             with self._lock:
-                self._connection.wait(lambda: not self._batcher.is_crowded, None)
+                self._connection.wait(self._has_room, None)
 
     def _wait_for_room(self) -> None:
         if not self._waits_later:
-            self._connection.wait(lambda: not self._batcher.is_crowded, None)
+            self._connection.wait(self._has_room, None)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 
 from ...common.errors import PenstockError, Timeout
@@ -10,6 +10,7 @@ from ...common.units import Duration
 from ..connection.steps import Deadline, Steps, Wait
 from .ack_batcher import Settlement
 from .batcher import Batch
+from .held_acks import Hold
 
 
 class BatchSender(Protocol):
@@ -29,7 +30,7 @@ class Settler(Protocol):
 class BaseReceipt:
     """The base class of `Receipt` and `AsyncReceipt`, which refers to one message in a batch."""
 
-    __slots__ = ("_batch", "_index", "_producer")
+    __slots__ = ("__weakref__", "_batch", "_index", "_producer")
 
     def __init__(self, producer: BatchSender, batch: Batch, index: int) -> None:
         self._producer: Any = producer
@@ -38,12 +39,16 @@ class BaseReceipt:
 
     def done(self) -> bool:
         """Return whether the broker has answered. If so, `wait` returns or raises immediately."""
+        tracked = self._batch.tracked
+        if tracked is not None and not tracked.is_asked and tracked.backlog.batches:
+            with self._producer._lock:
+                tracked.hasten(is_final=True)
         return self._batch.done
 
     @property
     def offset(self) -> int | None:
         """The offset of the message once it is durable, and `None` before that or after a refusal."""
-        return self._batch.offset + self._index if self._batch.done and self._batch.error is None else None
+        return outcome if self._batch.done and isinstance(outcome := self._read(), int) else None
 
     @property
     def log_index(self) -> int:
@@ -54,7 +59,10 @@ class BaseReceipt:
         """Return the generator that implements `wait`. For internal use; call `wait` instead."""
         if not self._batch.done:
             timeout_s = None if timeout is None else Deadline(timeout).timeout_s
-            if not self._batch.sent:
+            if (tracked := self._batch.tracked) is not None:
+                with self._producer._lock:
+                    tracked.hasten(is_final=True)
+            elif not self._batch.sent:
                 self._producer.send_open()
             if not (yield Wait(self.done, timeout_s)):
                 raise timed_out("the receipt of a message", timeout_s)
@@ -62,10 +70,18 @@ class BaseReceipt:
 
     def _answer(self) -> int:
         batch = self._batch
-        if batch.error is not None:
-            batch.error_seen = True
-            raise batch.error
-        return batch.offset + self._index
+        if batch.error is None and batch.tracked is None:
+            return batch.offset + self._index
+        if isinstance(outcome := self._read(), int):
+            return outcome
+        batch.error_seen = True
+        raise outcome
+
+    def _read(self) -> int | PenstockError:
+        batch, tracked = self._batch, self._batch.tracked
+        if tracked is not None and tracked.parts:
+            return tracked.tell(self._index)
+        return batch.error or batch.offset + self._index
 
 
 class Receipt(BaseReceipt):
@@ -95,7 +111,7 @@ class BaseAckReceipt:
 
     __slots__ = ("_consumer", "_settlements")
 
-    def __init__(self, consumer: Settler, settlements: list[Settlement]) -> None:
+    def __init__(self, consumer: Settler, settlements: Sequence[Settlement | Hold]) -> None:
         self._consumer: Any = consumer
         self._settlements = settlements
 
@@ -110,9 +126,10 @@ class BaseAckReceipt:
             if not (yield from self._consumer.settle_until(self.done, timeout_s)):
                 raise timed_out("the acknowledgement", timeout_s)
         error: PenstockError | None = None
-        for settlement in self._settlements:
-            settlement.error_seen = True
-            error = error or settlement.error
+        for each in self._settlements:
+            for settlement in each.settlements if isinstance(each, Hold) else (each,):
+                settlement.error_seen = True
+                error = error or settlement.error
         if error is not None:
             raise error
 
@@ -131,6 +148,8 @@ class AckReceipt(BaseAckReceipt):
         Raises:
             LeaseLost: At least one of the messages was not leased to this consumer any more, so another consumer may
                 have it.
+            PenstockError: A message that was sent before this ack was refused for good, or for the client's
+                `retry_for`. The ack is then not carried out.
             Timeout: The broker did not confirm in time.
         """
         return self._consumer._run(self.settled(timeout))  # type: ignore[no-any-return]  # whichever shell that is

@@ -6,6 +6,7 @@ the consumer keeps renewing the lease.
 
 from __future__ import annotations
 
+from collections.abc import Container
 from typing import Any
 
 from ...common.errors import InvalidArgument, LeaseLost, PenstockError, shown
@@ -13,6 +14,7 @@ from ..connection.base_connection import BaseConnection
 from ..connection.steps import Steps, Wait
 from .delivery import Delivery
 from .message import BaseMessage
+from .tracked_sends import Outputs
 
 
 class TransactedMessages:
@@ -40,6 +42,26 @@ class TransactedMessages:
             raise delivery.why_lost(index)
         self._messages[delivery, index] = None
         return delivery.lease, (message.offset, 1)
+
+    def wait_for_sends(self) -> Steps[None]:
+        """Wait for what producers have sent since the messages were received. Raises a final refusal of those sends."""
+        for delivery, index in self._messages:
+            consumer: Any = delivery.consumer
+            with self._connection.lock:
+                outputs = consumer._find_outputs(delivery, index, index + 1)
+            if outputs is not None:
+                yield from self._wait_for(outputs, consumer.queues)
+
+    def _wait_for(self, outputs: Outputs, sources: Container[str]) -> Steps[None]:
+        for timeout_s in (self._connection.retry_for_ms / 1000, None):
+            with self._connection.lock:
+                for share in outputs.shares:
+                    share.tracked.hasten(is_final=timeout_s is None)
+            if (yield Wait(lambda: outputs.find_pending(sources) is None, timeout_s)):
+                break
+        for refusal in outputs.find_refusals():
+            refusal.share.is_told = True
+            raise refusal.error
 
     def settle(self) -> None:
         """Mark the messages as settled just before the transaction is sent.

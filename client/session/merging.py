@@ -1,7 +1,7 @@
 """Merges single jobs that wait to be sent into one `append` request (decision 54).
 
 The broker sees an ordinary batch. If it refuses the batch, nothing was stored, and the session sends each job again by
-itself, so that each job gets its own reply.
+itself, so that each job gets its own reply. Later writes wait until then (`window.py`), so that the order stays.
 """
 
 from __future__ import annotations
@@ -11,32 +11,30 @@ from typing import Any, Final
 
 from msgpack import Packer
 
-from ...protocol.headers import KEY
-from ...protocol.wire import pack_payload
+from ...protocol.headers import TASK
 from .request import PatientRequest, Request
 
 BYTES_MAX: Final = 256 << 10
 JOBS_MAX: Final = 1_000
+SMALL_BYTES: Final = 512  # The broker always keeps the arguments of a cancelled job up to this size.
+SIZE_STEP: Final = 256
+WORTHWHILE: Final = 8  # Fewer jobs are sent singly if further requests would have to wait for their merged request.
 APART_MS: Final = 100  # The jobs of a request time out together, so they must have been submitted within this time.
 
 
 class Submission(PatientRequest):
-    """The request for one job. It may be merged with requests that have the same arguments, apart from `ids`."""
+    """The request for one job. Jobs are merged if they agree in `sort` and in all arguments apart from `ids`."""
 
-    __slots__ = ("packed",)
+    __slots__ = ("packed", "sort")
 
     def __init__(self, args: dict[str, Any], body: bytes, header: dict[str, Any] | None) -> None:
         pack = Packer().pack
         self.packed = packed = pack(body), pack(header)
         payload = b"\x92\x91%b%b" % packed if header is None else b"\x92\x91%b\x91%b" % packed
+        # The broker applies a task's priority only to a batch of one task, and judges a batch by its average size.
+        task, size = None if header is None or "priority" in args else header.get(TASK), len(payload)
+        self.sort = task, 0 if size <= SMALL_BYTES else (size - 1) // SIZE_STEP
         Request.__init__(self, "append", args, payload)
-
-
-def make_submission(args: dict[str, Any], body: bytes, header: dict[str, Any] | None) -> Request:
-    """Return the request for one job, which is a `Submission` if the job may be merged."""
-    if header is not None and KEY in header:  # If a merged request is refused, later jobs can overtake its jobs.
-        return PatientRequest("append", args, pack_payload([body], [header]))
-    return Submission(args, body, header)
 
 
 class Merged(Request):
@@ -53,6 +51,7 @@ class Merged(Request):
         size, count = self._bytes + len(job.payload or b""), len(self.members)
         if (
             self.args != ({**job.args, "ids": self.args.get("ids")} if "ids" in job.args else job.args)
+            or job.sort != self.members[0].sort
             or size > BYTES_MAX or size > max_message or count >= JOBS_MAX or count >= max_batch
             or not 0 <= (job.deadline_ms or 0) - (self.deadline_ms or 0) <= APART_MS
         ):  # fmt: skip

@@ -41,7 +41,7 @@ from ...protocol.users.addresses import Address
 from .error_messages import with_python_names
 from .failure_detector import SILENCE_MS, FailureDetector, Next
 from .known_nodes import KnownNodes
-from .merging import Merged, Submission
+from .merging import WORTHWHILE, Merged, Submission
 from .node_selection import NodeSelection
 from .request import ELSEWHERE, TEMPORARY, KeptRequest, Request
 from .window import Window
@@ -50,6 +50,7 @@ DROPPED_MS = 3 * SILENCE_MS  # a reply that is overdue by this long counts as lo
 IDLE_CHECK_MS = 60_000
 LEARN_MS = 10_000  # how often to refresh the list of nodes and, during an upgrade, the protocol revision
 NEVER_MS = 2**62
+OUTAGE_MS = 2_000
 END_WAIT_REVISION = 5  # the first protocol revision with the request `end_wait`
 WRITES_AHEAD = 3  # With this many write requests in flight, single jobs wait for a reply and are merged.
 WAITING_CHECK_MS = 1_000  # how often to check for expired requests while connecting
@@ -135,27 +136,33 @@ class Session:
             )
             self._finish(request, error)
             return
-        is_busy = self.sends or self.held or self._window.writes >= WRITES_AHEAD
+        is_busy = self.sends or self.held or self._window.merged or self._window.writes >= WRITES_AHEAD
         if is_busy and type(request) is Submission and self.state is READY:
             queue = request.args["queue"]
             merged = self.held.get(queue)
             if merged is None or not merged.add(request, self.max_batch, self.max_message):
                 self.held[queue] = Merged(request)
                 if merged is not None:
-                    self._start(merged.seal(), now_ms)
+                    self._start_jobs(merged, WORTHWHILE, now_ms)
             return
         if self.held:
-            self._release(now_ms)  # No other request may overtake the jobs.
+            self._release(now_ms, WORTHWHILE)  # No other request may overtake the jobs.
         self._start(request, now_ms)
 
     def send_held(self, now_ms: int) -> None:
         """Send the single jobs that have gathered, unless the broker is still busy with earlier requests."""
         if self._window.writes < WRITES_AHEAD:
-            self._release(now_ms)
+            for queue in [each for each in self.held if each not in self._window.merged]:
+                self._start(self.held.pop(queue).seal(), now_ms)
 
-    def _release(self, now_ms: int) -> None:
+    def _release(self, now_ms: int, least: int = 0) -> None:
         while self.held:
-            self._start(self.held.pop(next(iter(self.held))).seal(), now_ms)
+            self._start_jobs(self.held.pop(next(iter(self.held))), least, now_ms)
+
+    def _start_jobs(self, merged: Merged, least: int, now_ms: int) -> None:
+        """Start one request for these jobs if there are at `least` so many, and otherwise one for each job."""
+        for request in (merged.seal(),) if len(merged.members) >= least else merged.members:
+            self._start(request, now_ms)
 
     def _start(self, request: Request, now_ms: int) -> None:
         if request.deadline_ms is not None:
@@ -403,8 +410,9 @@ class Session:
             self._finish(request, error)
             return
         self._window.timed.discard(request)
-        for job in request.members:
-            self._start(job, now_ms)
+        self._window.timed.update(job for job in request.members if job.deadline_ms is not None)
+        self._window.waiting.extendleft(reversed(request.members))
+        self._send_waiting(now_ms)
 
     def _refused(self, request: Request, error: PenstockError, now_ms: int) -> None:
         if error.code == "SessionExpired" or error.hint == wire.HELLO_FIRST:
@@ -506,6 +514,12 @@ class Session:
         return (
             f"no broker at {names}" if self._unserved is None else f"no service at {names} ({self._unserved.message})"
         )
+
+    def describe_outage(self, now_ms: int) -> str:
+        """Return a warning if a client that was connected has been without a broker for OUTAGE_MS, or else ""."""
+        if self.state in (READY, State.CLOSED) or not self.epoch or now_ms - self._lost_ms < OUTAGE_MS:
+            return ""
+        return f"{self.missing} for {(now_ms - self._lost_ms) // 1000} s: the client keeps waiting"
 
     def _not_served(self, op: str) -> PenstockError:
         waited_s, names = self._retry_for_ms / 1000, ", ".join(self._node_selection.endpoints)

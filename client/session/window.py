@@ -3,6 +3,9 @@
 A request is *waiting* until it gets a sequence number and is sent, and then *outstanding* until its reply arrives. The
 broker sets two independent limits: one for counted requests (which change something), because it must remember their
 replies, and one for parked requests (which wait at the broker).
+
+A merged request may come back refused, and its jobs must then keep their places. So later writes wait for its reply,
+except for appends to other queues.
 """
 
 from __future__ import annotations
@@ -14,6 +17,7 @@ from ...common.errors import TooLarge
 from ...protocol import wire
 from ...protocol.limits import HEADER_BYTES
 from ...protocol.operations import LEASE_OPS
+from .merging import Merged
 from .request import Request
 
 LARGE_BYTES = 64 << 20  # limits the total size of large requests in flight; more would only fill the broker's memory
@@ -34,6 +38,7 @@ class Window:
         # other requests that wait, such as long polls beyond their limit
         self.waiting_to_park: deque[Request] = deque()
         self.writes = self._parked = 0  # the numbers of write requests and of long-polling requests in flight
+        self.merged: set[str] = set()  # the queues with an outstanding merged request
         self._large: dict[int, int] = {}  # the size of each large outstanding request, by sequence number
         self._large_bytes = 0  # the sum of the sizes in `_large`
         self._next_counted, self._next_free = 1, -1
@@ -49,9 +54,15 @@ class Window:
 
     def open_for(self, request: Request) -> bool:
         """Return whether the request may be sent at once."""
+        if self.merged and request.counted and (self.waiting or self._must_follow(request)):
+            return False
         if request.counted and not request.wait_ms:
             return not self.waiting and self.writes < self.size and self._large_bytes < LARGE_BYTES
         return not request.wait_ms or self._parked < self.parked_max
+
+    def _must_follow(self, request: Request) -> bool:
+        """Return whether a write has to wait for the outstanding merged requests."""
+        return request.op != "append" or request.args["queue"] in self.merged
 
     def wait(self, request: Request) -> None:
         """Hold back a request that cannot be sent yet. The method `next` returns it when it can be sent."""
@@ -59,13 +70,18 @@ class Window:
 
     def _queue_of(self, request: Request) -> deque[Request]:
         # A `call` is both a write and a long poll. It counts only against the limit for long polls, because the broker
-        # keeps its reply separately.
-        return self.waiting if request.counted and not request.wait_ms else self.waiting_to_park
+        # keeps its reply separately. But it does not overtake a merged request.
+        return self.waiting if request.counted and (self.merged or not request.wait_ms) else self.waiting_to_park
 
     def next(self) -> Request | None:
         """Remove and return the next waiting request that may be sent now, or None."""
-        if self.waiting and self.writes < self.size and self._large_bytes < LARGE_BYTES:
-            return self.waiting.popleft()
+        while self.waiting and self.writes < self.size and self._large_bytes < LARGE_BYTES:
+            if self.merged and self._must_follow(self.waiting[0]):
+                break
+            request = self.waiting.popleft()
+            if not request.wait_ms or self._parked < self.parked_max:
+                return request
+            self.waiting_to_park.append(request)
         if self.waiting_to_park and (not self.waiting_to_park[0].wait_ms or self._parked < self.parked_max):
             return self.waiting_to_park.popleft()
         return None
@@ -90,6 +106,8 @@ class Window:
             self._parked += 1
         elif request.counted:
             self.writes += 1
+            if type(request) is Merged:
+                self.merged.add(request.args["queue"])
         request.link = link
         request.sent_ms = now_ms
         self.outstanding[sequence] = request
@@ -122,6 +140,8 @@ class Window:
             self._parked -= 1
         elif request.counted:
             self.writes -= 1
+            if type(request) is Merged:
+                self.merged.remove(request.args["queue"])
         if request.deadline_ms is not None:
             self.timed.discard(request)
 
@@ -132,7 +152,7 @@ class Window:
         used.
         """
         if request.sequence == 0:
-            self._queue_of(request).remove(request)
+            (self.waiting if request in self.waiting else self.waiting_to_park).remove(request)
         elif request.counted:
             request.payload = None
             request.frames = wire.request("ping", request.sequence, {})
@@ -162,6 +182,7 @@ class Window:
         self.outstanding.clear()
         self.writes = self._parked = self._large_bytes = 0
         self._large.clear()
+        self.merged.clear()
         for request in reversed(again):
             self._queue_of(request).appendleft(request)
         return unknown

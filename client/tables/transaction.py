@@ -219,6 +219,7 @@ class BaseTransaction:
         for name, spec in self._creating.items():
             with suppress(PermissionDenied):  # A user who may only push cannot describe the queue.
                 yield from with_queue(self._connection, spec, partial(describe, name))
+        yield from self._settled.wait_for_sends()
         self._settled.settle()
         try:
             body = (yield Request("transact", args, payload)).body

@@ -2,15 +2,21 @@
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from random import Random
 
 import pytest
 
 import penstock
+from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.client.session.merging import Submission
+from penstock.client.session.request import Request
+from penstock.compute.pool.task_queues import prepare_queues
 from penstock.protocol import values, wire
 
 from .test_session import RETRY_FOR_MS, Script
 
+TASKS = "urgent", "usual"
 CASES = {
     "plain": ({}, lambda n: (n, {})),
     "own headers and tasks": ({}, lambda n: (n, {"headers": {"n": n}, "task": f"t{n % 3}"} if n % 4 else {})),
@@ -43,6 +49,64 @@ def test_concurrent_jobs_end_like_jobs_in_a_loop(client, daemon, queue, case):
         return ends, [(it.offset, it.body, it.headers) for it in client.peek(name, 100)]
 
     assert asyncio.run(run(f"{queue}-merged", True)) == asyncio.run(run(f"{queue}-single", False))
+
+
+@pytest.fixture(scope="module")
+def guarded(tmp_path_factory):
+    """Return an administrator's client, and a token that may push only to queues whose names start with "open"."""
+    with PrivateDaemon("[security]\nauth = true\n") as daemon:
+        address, password = ((daemon.data / name).read_text().strip() for name in ("address", "admin.login"))
+        with penstock.connect(address, "admin", password) as admin:
+            yield admin, admin.users.add_token("pusher", scope=["push:open.*"])
+
+
+def plan_jobs(random):
+    """Return 100 jobs in runs of similar jobs, as (start of the queue's name, size, options)."""
+    jobs = []
+    while len(jobs) < 100:
+        start, has_ids = random.choice(["open"] * 5 + ["shut"]), random.random() < 0.6
+        tasks = random.choice([["urgent"], ["usual"], ["urgent", "usual"]])
+        for _ in range(random.randint(1, 25)):
+            options = {"task": random.choice(tasks), "id": f"id{random.randrange(150)}" if has_ids else None}
+            jobs.append((start, random.choice([0] * 25 + [900, 3_000, 50_000, 70_000]), options))
+    return jobs[:100]
+
+
+@pytest.mark.slow
+@pytest.mark.long_except("0", "1")
+@pytest.mark.parametrize("seed", range(8))
+def test_merging_is_invisible_for_mixed_tasks_sizes_rights_and_refusals(guarded, seed):
+    (admin, token), jobs = guarded, plan_jobs(Random(seed))
+
+    async def submit(client, suffix, n):
+        start, size, options = jobs[n]
+        try:
+            return (await client.submit(start + suffix, [n, bytes(size)], **options)).offset
+        except penstock.PenstockError as error:
+            return error.code
+
+    async def submit_all(suffix, is_concurrent):
+        async with penstock.connect_async(token=token) as client:
+            if not is_concurrent:
+                return [await submit(client, suffix, n) for n in range(100)]
+            return await asyncio.gather(*(submit(client, suffix, n) for n in range(100)))
+
+    def can_retry(message):
+        admin.job(message.id).cancel()
+        with suppress(penstock.InvalidArgument):
+            return len(admin.job_array(message.id).retry(status="cancelled"))
+
+    def observe(is_concurrent):
+        suffix = f".{seed}-{is_concurrent}".lower()
+        admin.create_queue("shut" + suffix)
+        admin.create_queue(name := "open" + suffix, max_messages=70, max_message=60_000)
+        tasks = {it: penstock.task(queue=name, name=it, priority=9 * (it == "urgent"))(lambda: 0) for it in TASKS}
+        prepare_queues(admin, {name: tasks})
+        ends = asyncio.run(submit_all(suffix, is_concurrent))
+        delivered = [message for _ in range(70) for message in admin.lease_messages(name, 1)]
+        return ends, [(it.arguments[0], can_retry(it)) for it in delivered]
+
+    assert observe(is_concurrent=True) == observe(is_concurrent=False)
 
 
 @pytest.mark.slow
@@ -114,7 +178,17 @@ def test_a_merged_request_is_repeated_unchanged():
 def test_another_request_does_not_overtake_held_jobs():
     script, _ = four_jobs()
     script.ask("purge", name="q")
-    assert script.sent() == [("append", 1), ("append", 2), ("purge", 3)]
+    assert script.sent() == [("append", 1), ("append", 2), ("append", 3), ("append", 4), ("purge", 5)]
+
+
+@pytest.mark.parametrize("op", ["append", "call", "bye"])
+def test_a_later_write_waits_until_refused_jobs_have_been_sent_again(op):
+    script, _ = four_jobs()
+    script.session.send_held(script.now_ms)
+    script.session.ask(Request(op, {"queue": "q"}, wait_ms=1000 * (op == "call")), script.now_ms)
+    assert script.sent() == [("append", 1), ("append", 2)]
+    script.answer(2, penstock.AlreadyExists("an id is taken"))
+    assert script.sent() == [("append", 3), ("append", 4), ("append", 5), (op, 6)]
 
 
 def test_jobs_with_an_unknown_outcome_are_not_sent_again():

@@ -133,7 +133,7 @@ def _gather(events: Sequence[Event]) -> tuple[dict[tuple[str, str], _Message], l
     messages: dict[tuple[str, str], _Message] = defaultdict(_Message)
     found = []
     for event in events:
-        for place, id in enumerate(() if event.kind == "resent" else event.ids):
+        for place, id in enumerate(event.ids):
             message = messages[event.queue, id]
             match event.kind:
                 case "sent":
@@ -265,9 +265,6 @@ def _order(events: Sequence[Event]) -> list[str]:
             for id in event.ids:
                 rank[event.queue, id] = (event.actor, counts[event.actor, event.queue])
                 counts[event.actor, event.queue] += 1
-        elif event.kind == "resent":  # Concurrent jobs lose their place if their merged request is refused.
-            for id in event.ids:
-                rank.pop((event.queue, id), None)
     places: dict[tuple[str, str], list[tuple[int, int, str]]] = defaultdict(list)
     latest: dict[tuple[str, str, str], tuple[int, str]] = {}
     found = []

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from faults.history import Event
 
-from penstock.client.session.merging import Merged, Submission, make_submission
+from penstock.client.session.merging import Submission
 from penstock.client.session.request import Request
 from penstock.client.session.session import Session
 from penstock.protocol.wire import unpack_payload
@@ -39,18 +39,6 @@ class Channel:
         self.there_ms = self.back_ms = 0  # when what was said last arrives
 
 
-class WatchedSession(Session):
-    """Records the jobs that it sends again after their merged request was refused. Later jobs may overtake them."""
-
-    client: Client
-
-    def _fail_or_split(self, request: Request, error: Any, now_ms: int) -> None:
-        if isinstance(request, Merged):
-            bodies = unpack_payload(request.payload)[0]
-            self.client.note("resent", request.args["queue"], [body.decode(errors="replace") for body in bodies])
-        super()._fail_or_split(request, error, now_ms)
-
-
 class Client:
     """One process. Workloads derive from it: `act` asks for what is to be done next."""
 
@@ -67,8 +55,7 @@ class Client:
         endpoints = [address_of(node)[0] for node in range(1, NODES_KNOWN + 1)]  # also of those that are yet to come
         retry_for_ms = self.random.choice(RETRY_FOR_MS)
         hello = {"version": 1, "client": name}
-        self.session = WatchedSession(endpoints, hello, retry_for_ms, world.random, world.now_ms)
-        self.session.client = self
+        self.session = Session(endpoints, hello, retry_for_ms, world.random, world.now_ms)
         self.channel: Channel | None = None
         self.is_alive = True
         self.under_way = 0  # requests of ours
@@ -102,7 +89,7 @@ class Client:
         request = Request(op, args, payload, wait_ms=int(args.get("wait_ms", 0)), then=done)
         if op == "append" and args["count"] == 1 and payload and args.keys() <= {"queue", "count", "ids", "priority"}:
             (body,), headers = unpack_payload(payload)
-            request = make_submission(dict(args), body, headers and headers[0])
+            request = Submission(dict(args), body, headers and headers[0])
             request.then = done
         self.session.ask(request, self.world.now_ms)
 

@@ -1,13 +1,13 @@
 """Planted bugs in the client."""
 
-from penstock.client.session.merging import Submission
+from penstock.client.session.merging import Merged
 
 from .planting import plant
 
 
-@plant("jobs with a key are merged", 31, "penstock.client.session.merging.make_submission", "order by key")
-def _(right, args, body, header):
-    return Submission(args, body, header)
+@plant("later jobs overtake a merged request", 31, "penstock.client.session.window.Window._must_follow", "order")
+def _(right, window, request):
+    return request.op != "append" or isinstance(request, Merged)
 
 
 @plant("the ids of merged jobs are permuted", 31, "penstock.client.session.merging.Merged.seal", "unique ids")

@@ -62,6 +62,41 @@ def test_an_mpi_batch_task_is_simulated_on_one_rank(tmp_path: Path) -> None:
     simulate(write(tmp_path, SPREAD), seeds=2)
 
 
+RELAY = """
+arrived = set()
+
+@setup
+def fill():
+    with penstock.connect() as client:
+        client.create_queue("in")
+        client.create_queue("narrow", max_messages=2)
+        client.producer("in").send_all(b"%d" % n for n in range(12))
+
+@process
+def relay():
+    with penstock.connect() as client, client.consumer("in") as consumer, client.producer("narrow") as producer:
+        for message in consumer:
+            producer.send(message.body)
+            message.ack()
+
+@process
+def read():
+    with penstock.connect() as client, client.consumer("narrow") as consumer:
+        for message in consumer:
+            time.sleep(0.2)
+            arrived.add(int(message.body))
+            message.ack()
+
+@invariant
+def all_arrive():
+    assert arrived == {*range(12)}
+"""
+
+
+def test_the_obvious_service_loses_nothing(tmp_path):
+    simulate(write(tmp_path, RELAY), seeds=SURVIVED)
+
+
 def write(folder: Path, text: str) -> Path:
     file = folder / "shop.py"
     file.write_text(SHOP.format(text))

@@ -1,0 +1,255 @@
+"""Acks and completions that wait until the sends before them are durable (decision 63).
+
+Except in generators of steps, the connection's lock must be held.
+"""
+
+from __future__ import annotations
+
+import logging
+import sys
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+from ...common.errors import PenstockError
+from ..connection.alarm import Alarm
+from ..connection.steps import Steps, Wait
+from . import at_exit
+from .ack_batcher import Settlement
+from .ack_sender import nack_args
+from .delivery import Delivery
+from .refusals import LOOK_MS, Blame
+from .tracked_sends import Outputs, Refusal, TrackedBatch
+
+if TYPE_CHECKING:
+    from .base_consumer import BaseConsumer
+
+HELD_MAX: Final = 10_000  # With this many held acks, a consumer hands over no further messages.
+UNWATCHED_MS: Final = 50  # This replaces LOOK_MS if the application has no receipt for a refused message.
+
+log = logging.getLogger("penstock")
+
+
+class Hold:
+    """A held ack, or completion with `results`, of the messages at the indexes [first, end) of a delivery.
+
+    To a receipt, it stands for the `settlements` that it will become. `atomic` has the `outputs` of `complete`.
+    """
+
+    __slots__ = ("atomic", "delivery", "end", "first", "outputs", "owner", "results", "settlements")
+
+    def __init__(
+        self,
+        owner: HeldAcks,
+        delivery: Delivery,
+        first: int,
+        end: int,
+        outputs: Outputs,
+        results: Sequence[bytes] | None,
+    ) -> None:
+        self.owner, self.delivery = owner, delivery
+        self.first, self.end = first, end
+        self.outputs, self.results = outputs, results
+        self.atomic: Mapping[str, Sequence[bytes]] | None = None
+        self.settlements: Sequence[Settlement] = ()
+
+    @property
+    def done(self) -> bool:
+        return bool(self.settlements) and all(each.done for each in self.settlements)
+
+    def check(self) -> bool:
+        """Return whether the call may be sent. If not, arrange for it to be checked again."""
+        outputs = self.outputs
+        if (pending := outputs.find_pending(self.owner.consumer._sources)) is not None:
+            pending.holds.append(self)
+            return False
+        for share in outputs.shares:
+            if share.tracked.parts:
+                refusal = next(outputs.find_refusals(), None)
+                if refusal is not None:
+                    self.owner.put_aside(self, refusal.share.tracked)
+                return refusal is None
+        return True
+
+
+def wake(tracked: TrackedBatch) -> None:
+    """Send the acks that no longer have to wait, now that there is news about this batch."""
+    holds, tracked.holds = tracked.holds, []
+    runs: list[list[Hold]] = []
+    last = None
+    for hold in filter(Hold.check, holds):
+        if last and last.delivery is hold.delivery and last.end == hold.first and last.results is hold.results is None:
+            runs[-1].append(hold)
+        else:
+            runs.append([hold])
+        last = hold
+    for run in runs:
+        run[0].owner.carry_out(run)
+    for run in runs:
+        run[0].owner.sender.push_if_due()
+
+
+class HeldAcks:
+    """The held calls of one consumer, whose leases it keeps renewing.
+
+    They cover `count` messages, and receiving has to check for room at `limit`. `error` says why acks were not carried
+    out, for the next `flush`.
+    """
+
+    def __init__(self, consumer: BaseConsumer[Any, Any]) -> None:
+        self.consumer, self.sender = consumer, consumer._ack_sender
+        self.connection = self.sender.connection
+        self.count, self.limit = 0, HELD_MAX
+        self.error: PenstockError | None = None
+        self._holds: dict[Hold, None] = {}
+        self._refused: list[Hold] = []
+        # Python sets `last_value` if the program is exiting with an exception.
+        self._alarm = Alarm(self.connection, lambda: self._decide(self._is_exiting and hasattr(sys, "last_value")))
+        self._is_exiting = False
+
+    def add(
+        self,
+        run: tuple[Delivery, int, int],
+        outputs: Outputs,
+        results: Sequence[bytes] | None,
+        atomic: Mapping[str, Sequence[bytes]] | None = None,
+    ) -> list[Hold | Settlement]:
+        """Ack or complete a run of messages once their outputs are durable. Settled or lost messages fail at once."""
+        delivery, first, end = run
+        found: list[Hold | Settlement] = []
+        missing = end - first
+        for start, stop in delivery.settle(first, end):
+            if not delivery.held:
+                at_exit.unfinished.add(self)
+                self.connection.log_outages()
+                self.consumer._prefetcher.start_renewing()
+            hold = Hold(self, delivery, start, stop, outputs, results and results[start - first : stop - first])
+            hold.atomic = atomic
+            self._holds[hold] = None
+            self.count += stop - start
+            missing -= stop - start
+            delivery.held += 1
+            found.append(hold)
+            if hold.check():
+                self.carry_out([hold])
+        if missing:
+            found.append(_make_failure(delivery, delivery.why_lost(first)))
+        return found
+
+    def carry_out(self, run: list[Hold]) -> None:
+        """Pass one completion, or the acks of consecutive messages, to the sender."""
+        hold = run[0]
+        if hold.atomic is not None and hold.results:
+            hold.delivery.unsettle(hold.first)
+            settlements = [self.sender.complete_with(hold.delivery, hold.first, hold.results[0], hold.atomic)]
+        else:
+            op = "ack" if hold.results is None else "complete"
+            settlements = self.sender._gather(op, hold.delivery, hold.first, run[-1].end, {}, hold.results)
+        self._remove(run, settlements)
+
+    def _remove(self, run: list[Hold], settlements: Sequence[Settlement]) -> None:
+        for hold in run:
+            hold.settlements, hold.results, hold.atomic = settlements, None, None
+            del self._holds[hold]
+        delivery = run[0].delivery
+        delivery.held -= len(run)
+        if not delivery.held and not delivery.left:
+            self.consumer.drop(delivery)
+        self.count -= run[-1].end - run[0].first
+        if not self.count:
+            self.limit = HELD_MAX
+            at_exit.unfinished.discard(self)
+
+    # -- waiting ---------------------------------------------------------------------------------------------------
+
+    def hasten(self, is_final: bool) -> None:
+        """Send the open batches that acks wait for. With `is_final`, do not repeat them after their next refusal."""
+        for tracked in dict.fromkeys(share.tracked for hold in self._holds for share in hold.outputs.shares):
+            tracked.hasten(is_final)
+
+    def count_kept(self) -> int:
+        """Return how many held messages have an output whose receipt the application keeps."""
+        kept = (hold for hold in self._holds if any(share.tracked.is_kept() for share in hold.outputs.shares))
+        return sum(hold.end - hold.first for hold in kept)
+
+    def wait_for_room(self, timeout_s: float | None) -> Steps[bool]:
+        """Wait until the consumer may hand over further messages, and return whether it may."""
+        with self.connection.lock:
+            self.limit = HELD_MAX + self.count_kept()
+            self.hasten(is_final=False)
+
+        def has_room() -> bool:
+            return self.count < self.limit - HELD_MAX // 20  # The margin keeps the counting above rare.
+
+        yield Wait(lambda: has_room() or self.consumer._stopped or self.consumer.closed, timeout_s)
+        return has_room()
+
+    def finish(self, has_crashed: bool) -> Steps[None]:
+        """Give the sends one last try, and then settle all held messages."""
+        with self.connection.lock:
+            self.hasten(is_final=True)
+        yield Wait(lambda: len(self._holds) == len(self._refused))
+        with self.connection.lock:
+            self._decide(has_crashed)
+
+    # -- final refusals --------------------------------------------------------------------------------------------
+
+    def put_aside(self, hold: Hold, refused: TrackedBatch) -> None:
+        """Decide about an ack when the application has had the time to look at the refusal."""
+        self._refused.append(hold)
+        self._alarm.set(LOOK_MS if refused.is_asked or refused.is_kept() else UNWATCHED_MS)
+
+    def _decide(self, has_crashed: bool) -> None:
+        """Settle the messages that were put aside. An ack stands if the program saw the refusal and carried on."""
+        refused, self._refused = self._refused, []
+        inputs = Counter[Refusal]()  # How many messages each refused output may belong to.
+        for hold in self._holds if refused else ():
+            inputs.update(each for each in hold.outputs.find_refusals() if each.blame is Blame.INPUT)
+        returned, suspects = 0, dict[Delivery, None]()
+        for hold in refused:
+            unseen = [each for each in hold.outputs.find_refusals() if has_crashed or not each.share.is_told]
+            if not unseen:
+                self.carry_out([hold])
+                continue
+            cause = min(unseen, key=lambda each: (each.blame is Blame.NOBODY, inputs[each]))
+            delivery, self.error = hold.delivery, cause.error
+            if cause.blame is Blame.NOBODY:
+                if self.connection.stands and not delivery.lost_why:  # Otherwise the end of the lease returns them.
+                    self.sender._gather("release", delivery, hold.first, hold.end, {}, None)
+            elif inputs[cause] == hold.end - hold.first == delivery.take_of(hold.first)[3] == 1:
+                self.sender._gather("nack", delivery, hold.first, hold.end, nack_args(None, cause.error), None)
+            else:  # The broker finds the culprit among several messages when their lease ends, as after a crash.
+                suspects[delivery] = None
+            self._remove([hold], [_make_failure(delivery, cause.error)])
+            returned += hold.end - hold.first
+        self.sender.send_open()
+        for delivery in suspects:
+            if not delivery.held and not delivery.left:
+                self.sender.extend(delivery, 1)
+        if returned:
+            text = "%d messages of %r were not acknowledged, because what was sent for them was refused: %s"
+            log.warning(text, returned, self.consumer.queue, self.error)
+
+    # -- for the exit handler --------------------------------------------------------------------------------------
+
+    @property
+    def is_answered(self) -> bool:
+        return not self.count and self.sender.is_answered
+
+    def _send_last(self) -> None:
+        self._is_exiting = True
+        self.hasten(is_final=True)
+
+    def loss(self) -> str:
+        if not self.count:
+            return ""
+        return (
+            f"{self.count} messages of {self.consumer.queue!r} will be delivered again: the program ended before the "
+            "messages that it sent for them were confirmed; close the consumer before exiting to wait for that"
+        )
+
+
+def _make_failure(delivery: Delivery, error: PenstockError) -> Settlement:
+    failure = Settlement("ack", delivery.lease, {})
+    failure.end(error)
+    return failure

@@ -1,0 +1,218 @@
+"""Tracks which sends an ack has to wait for (decision 63). The connection's lock must be held.
+
+Each thread or asyncio task has a **trail** of its unconfirmed sends. A logical clock advances with each receive and
+each send. An ack waits for what was sent since its message was received, by the receiver or by the caller of `ack`. A
+task that a receiver starts, as `asyncio.gather` does, shares the receiver's trail.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Callable, Container, Iterator
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from weakref import WeakKeyDictionary, WeakSet, WeakValueDictionary, ref
+
+from ...common.errors import AlreadyExists, PenstockError
+from .batcher import Batch
+from .refusals import Blame, Part
+
+if TYPE_CHECKING:
+    from .backlog import Backlog
+    from .base_consumer import BaseConsumer
+    from .held_acks import Hold
+    from .producer import BaseProducer
+
+
+class Actor:
+    """The identity of a thread or task, which lives in its context and disappears with it."""
+
+    def __init__(self, ident: int) -> None:
+        self.ident = ident
+        self.receives = False
+
+
+OF_THREAD: Final = ContextVar[Actor | None]("penstock_thread", default=None)
+OF_TASK: Final = ContextVar[Actor | None]("penstock_task", default=None)
+
+
+class Trail:
+    """One actor's shares of unconfirmed or refused batches, in the order of their latest message."""
+
+    def __init__(self, actor: Actor) -> None:
+        self.actor = ref(actor)
+        self.shares: dict[Batch, Share] = {}
+        self.asked_at = 0  # The clock when the actor last asked for messages.
+        self.sweep_at = 0  # The number of shares at which the finished ones are removed.
+
+
+class Share:
+    """The messages that one actor has added to one batch: their indexes, and the clock at each of them."""
+
+    __slots__ = ("clocks", "indexes", "is_of_receiver", "is_told", "tracked")
+
+    def __init__(self, tracked: TrackedBatch, is_of_receiver: bool) -> None:
+        self.tracked = tracked
+        self.is_of_receiver = is_of_receiver
+        self.clocks: list[int] = []
+        self.indexes: list[int] = []
+        self.is_told = False  # Whether the application has been given the refusal.
+
+    def between(self, since: int, until: int) -> list[int]:
+        return self.indexes[bisect_right(self.clocks, since) : bisect_right(self.clocks, until)]
+
+
+class TrackedBatch:
+    """A batch that acks may depend on. After a refusal, it is sent in `parts`, which so far end at `cursor`."""
+
+    def __init__(self, batch: Batch, producer: BaseProducer[Any]) -> None:
+        self.batch, self.producer = batch, producer
+        self.backlog: Backlog = producer._backlog
+        self.shares: list[Share] = []
+        self.holds: list[Hold] = []  # The acks that are waiting for this batch.
+        self.receipts: list[ref[Any]] = []
+        self.parts: list[Part] = []
+        self.cursor = 0
+        self.parked_ms = 0  # When the batch entered the backlog.
+        self.is_atomic = False
+        self.is_owed = False  # Whether an ack depends on the batch.
+        self.is_asked = False  # Whether somebody is waiting for the outcome, so that the next refusal is final.
+
+    def is_kept(self) -> bool:
+        """Return whether the application has a receipt for this batch, and so may still ask for the outcome."""
+        while self.receipts and self.receipts[-1]() is None:
+            self.receipts.pop()
+        return bool(self.receipts)
+
+    def hasten(self, is_final: bool) -> None:
+        """Send the batch now if it is still open. With `is_final`, do not repeat it after its next refusal."""
+        if not self.batch.sent:
+            self.producer.send_open()
+        if is_final and not self.is_asked and not self.batch.done:
+            self.is_asked = True
+            self.backlog.end_pause()
+
+    def tell(self, index: int) -> int | PenstockError:
+        """Return the offset or the refusal of a message in a finished batch, for the application."""
+        part = self.parts[bisect_right(self.parts, index, key=lambda each: each.end)]
+        for share in self.shares if part.error else ():
+            share.is_told = share.is_told or index in share.indexes
+        return part.error or part.offset + index - part.first
+
+
+class Refusal(NamedTuple):
+    """The final refusal of the message at `place` in a batch."""
+
+    share: Share
+    place: int
+    error: PenstockError
+    blame: Blame
+
+
+class Outputs:
+    """The messages in `shares` that were sent between two readings of the clock: a receive, and its ack."""
+
+    __slots__ = ("shares", "since", "until")
+
+    def __init__(self, shares: list[Share], since: int, until: int) -> None:
+        self.shares, self.since, self.until = shares, since, until
+
+    def find_pending(self, sources: Container[str]) -> TrackedBatch | None:
+        """Return a batch that the ack still has to wait for, or None. `sources` are the queues of its consumer."""
+        for share in self.shares:
+            tracked = share.tracked
+            if tracked.batch.done or (tracked.cursor and tracked.cursor > share.between(self.since, self.until)[-1]):
+                continue
+            if not (tracked.backlog.is_full and tracked.backlog.queue in sources):
+                return tracked
+            tracked.backlog.is_circular = True  # The ack goes ahead, because only acks can make room.
+        return None
+
+    def find_refusals(self) -> Iterator[Refusal]:
+        """Yield the final refusals. A taken id does not count, because that message is stored already."""
+        for share in self.shares:
+            for first, end, _, error, blame in share.tracked.parts:
+                if error is not None and not isinstance(error, AlreadyExists):
+                    places = share.between(self.since, self.until)
+                    yield from (Refusal(share, place, error, blame) for place in places if first <= place < end)
+
+
+class SendTracker:
+    """The trails of one connection. A connection gets its tracker with its first consumer."""
+
+    def __init__(self, variable: ContextVar[Actor | None], identify: Callable[[], int]) -> None:
+        self.clock = 0
+        self.has_sends = False
+        self.consumers: WeakSet[BaseConsumer[Any, Any]] = WeakSet()
+        self.backlogs: WeakValueDictionary[str, Backlog] = WeakValueDictionary()
+        self.closing_error: PenstockError | None = None  # An earlier refusal that closing a producer has raised.
+        self._variable, self._identify = variable, identify
+        self._trails: WeakKeyDictionary[Actor, Trail] = WeakKeyDictionary()
+        self._actor = Actor(0)  # The latest actor and its trail, which saves most lookups.
+        self._trail = Trail(self._actor)
+
+    def note_receive(self) -> Trail:
+        """Note that the calling thread or task asks for messages, and return its trail."""
+        actor = self._variable.get()
+        if actor is None or actor.ident != self._identify():
+            self._variable.set(actor := Actor(self._identify()))
+        actor.receives = True
+        trail = self._trail if actor is self._actor else self._switch(actor)
+        trail.asked_at = self.clock = self.clock + 1
+        return trail
+
+    def find_trail(self) -> Trail:
+        """Return the trail for the sends of the calling thread or task."""
+        actor = self._variable.get()
+        if actor is None or (not actor.receives and actor.ident != self._identify()):
+            self._variable.set(actor := Actor(self._identify()))
+        return self._trail if actor is self._actor else self._switch(actor)
+
+    def note_send(self, producer: BaseProducer[Any], batch: Batch, index: int, receipt: object) -> TrackedBatch:
+        trail = self.find_trail()
+        share = trail.shares.pop(batch, None) or self._add_share(trail, producer, batch)
+        trail.shares[batch] = share
+        self.clock += 1
+        share.clocks.append(self.clock)
+        share.indexes.append(index)
+        share.tracked.receipts.append(ref(receipt))
+        return share.tracked
+
+    def find_outputs(self, since: int, receivers: tuple[Trail, ...]) -> Outputs | None:
+        """Return what the caller's ack depends on, for messages that `receivers` got from the clock `since` on."""
+        own, found = self.find_trail(), []
+        for trail in receivers if own in receivers else (own, *receivers):
+            for share in reversed(trail.shares.values()):
+                if share.clocks[-1] < since:
+                    break
+                batch = share.tracked.batch
+                if not batch.done or (batch.error is not None and not share.is_told):
+                    share.tracked.is_owed = True
+                    found.append(share)
+        return Outputs(found, since, self.clock) if found else None
+
+    def find_oldest(self) -> int:
+        """Return the clock at which the oldest unsettled message was received. No ack can need an earlier send."""
+        deliveries = (it for each in self.consumers if not each.closed for it in each._prefetcher.open.values())
+        firsts = ((it, it.settled.find(0, 0, it.taken)) for it in deliveries if it.left and it.takes)
+        return min((it.take_of(index)[1] for it, index in firsts if index >= 0), default=self.clock + 1)
+
+    def _switch(self, actor: Actor) -> Trail:
+        if actor not in self._trails:
+            self._trails[actor] = Trail(actor)
+        self._actor, self._trail = actor, self._trails[actor]
+        return self._trail
+
+    def _add_share(self, trail: Trail, producer: BaseProducer[Any], batch: Batch) -> Share:
+        self.has_sends = True
+        if len(trail.shares) >= trail.sweep_at:
+            oldest = self.find_oldest() if any(each.error for each in trail.shares) else 0
+            trail.shares = {
+                each: share
+                for each, share in trail.shares.items()
+                if not each.done or (each.error is not None and not share.is_told and share.clocks[-1] > oldest)
+            }
+            trail.sweep_at = 2 * len(trail.shares)
+        tracked = batch.tracked = batch.tracked or TrackedBatch(batch, producer)
+        tracked.shares.append(share := Share(tracked, self._actor.receives))
+        return share

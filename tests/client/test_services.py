@@ -1,0 +1,296 @@
+"""The loop that receives, sends and acknowledges, and the programs around it."""
+
+import asyncio
+import gc
+import weakref
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from itertools import islice
+
+import pytest
+from kit.waiting import wait_until
+
+import penstock
+from penstock import QueueFull
+from penstock.client.messages import backlog, held_acks
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def prepare(client, queue):
+    def prepare(count, **limits):
+        client.producer(queue).send_all(b"%d" % n for n in range(count))
+        client.create_queue(f"{queue}-out", **limits)
+        return f"{queue}-out"
+
+    return prepare
+
+
+@pytest.fixture
+def service(daemon):
+    with suppress(QueueFull, penstock.TooLarge, penstock.NotFound), penstock.connect(daemon.endpoint) as client:
+        yield client
+
+
+@contextmanager
+def serving(consumer, handle, limit=1):
+    def serve():
+        while messages := consumer.receive_many(limit):
+            handle(*messages)
+
+    with ThreadPoolExecutor(1) as thread:
+        future = thread.submit(serve)
+        try:
+            yield
+        finally:
+            consumer.stop()
+        future.result()
+
+
+def drain(client, queue, count):
+    with client.consumer(queue) as consumer:
+        messages = (consumer.receive(timeout=60) for _ in range(count))
+        return [int(message.body) for message in messages if message.ack()]
+
+
+def counts(client, queue):
+    info = client.describe(queue)
+    return info.done, info.dead
+
+
+def commit(client, message):
+    with client.transaction() as transaction:
+        transaction.ack(message)
+
+
+WAYS = {
+    "ack": lambda client, message: message.ack(),
+    "complete": lambda client, message: message.complete(1),
+    "outputs": lambda client, message: message.complete(1, outputs={"aside": [b"x"]}),
+    "transaction": commit,
+}
+
+
+@pytest.mark.long_except("ack", "transaction")
+@pytest.mark.parametrize("way", WAYS)
+def test_a_full_queue_slows_the_service_and_loses_nothing(client, service, queue, prepare, caplog, way):
+    out = prepare(100, max_messages=10)
+    client.create_queue("aside", exist_ok=True)
+    producer = service.producer(out)
+    with serving(service.consumer(queue), lambda it: (producer.send(it.body), WAYS[way](service, it))):
+        wait_until(lambda: "the acks after them wait" in caplog.text, "the warning")
+        assert counts(client, queue)[0] <= client.describe(out).ready == 10
+        assert drain(client, out, 100) == [*range(100)]
+        wait_until(lambda: counts(client, queue) == (100, 0), "the acks")
+    service.close()
+
+
+def in_a_loop(endpoint, queue, out):
+    with penstock.connect(endpoint) as client:
+        for message in islice(client.consumer(queue), 60):
+            client.producer(out).send(message.body)
+            message.ack()
+
+
+def in_worker_threads(endpoint, queue, out):
+    with penstock.connect(endpoint) as client, client.producer(out) as producer, ThreadPoolExecutor(4) as threads:
+        [*threads.map(lambda it: (producer.send(it.body), it.ack()), islice(client.consumer(queue), 60))]
+
+
+def in_child_tasks(endpoint, queue, out):
+    async def serve():
+        async with penstock.connect_async(endpoint) as it, it.consumer(queue) as consumer, it.producer(out) as producer:
+            for _ in range(60):
+                message = await consumer.receive()
+                await asyncio.gather(producer.send(message.body))
+                await message.ack()
+
+    asyncio.run(serve())
+
+
+def dying_of_flush(endpoint, queue, out):
+    with penstock.connect(endpoint) as client, client.consumer(queue) as consumer, client.producer(out) as producer:
+        for message in islice(consumer, 60):
+            producer.send(message.body)
+            message.ack()
+        producer.flush()
+
+
+@pytest.mark.parametrize("program", [in_a_loop, in_worker_threads, in_child_tasks, dying_of_flush])
+def test_closing_returns_the_inputs_of_refused_messages(client, daemon, queue, prepare, program):
+    out = prepare(60, max_messages=10)
+    with pytest.raises(QueueFull):
+        program(daemon.endpoint, queue, out)
+    left = client.peek(queue, 100)
+    assert {int(it.body) for it in (*left, *client.peek(out, 100))} == {*range(60)}
+    assert not any(it.failures for it in left)
+
+
+def test_a_program_that_keeps_its_receipts_is_not_held_up(client, service, queue, prepare, monkeypatch):
+    monkeypatch.setattr(held_acks, "HELD_MAX", 20)
+    monkeypatch.setattr(backlog, "BYTES_MAX", 3_000)
+    out, stored = prepare(200, max_messages=10), {}
+    with service.consumer(queue) as consumer, service.producer(out, batch_max=7) as producer:
+        sent = [(producer.send(it.body), it.body, it.ack()) for it in islice(consumer, 200)]
+        for receipt, body, _ in sent:
+            with suppress(QueueFull):
+                stored[receipt.wait()] = body
+    assert stored == {it.offset: it.body for it in client.peek(out, 100)}
+    assert counts(client, queue) == (200, 0), "the program has seen each refusal"
+
+
+@pytest.mark.parametrize("limit", [(held_acks, "HELD_MAX", 20), (backlog, "BYTES_MAX", 5_000)], ids=["acks", "bytes"])
+def test_a_service_waits_at_its_limits_and_can_still_be_stopped(service, queue, prepare, monkeypatch, caplog, limit):
+    monkeypatch.setattr(*limit)
+    producer, seen = service.producer(prepare(500, max_messages=1), batch_max=2), []
+    with serving(service.consumer(queue), lambda it: (producer.send(it.body), seen.append(it.ack()))):
+        wait_until(lambda: "the acks after them wait" in caplog.text, "the warning")
+        assert len(seen) < 60
+
+
+def test_a_limit_on_leases_that_stalls_such_a_program_is_explained(client, service, queue, prepare, caplog):
+    producer, receipts = service.producer(prepare(20, max_messages=1)), []
+    client.configure(queue, max_leased=5)
+    with serving(service.consumer(queue, lease=3), lambda it: (receipts.append(producer.send(it.body)), it.ack())):
+        wait_until(lambda: "max_leased" in caplog.text, "the warning")
+
+
+def test_a_send_after_the_ack_is_dropped_and_logged(client, service, queue, prepare, caplog):
+    producer = service.producer(out := prepare(30, max_messages=5))
+    with serving(service.consumer(queue), lambda it: (it.ack(), producer.send(it.body))):
+        wait_until(lambda: counts(client, queue) == (30, 0) and f"{out!r} were refused: " in caplog.text, "the log")
+
+
+def test_only_a_refusal_that_nobody_looks_at_is_logged(service, caplog):
+    with pytest.raises(penstock.NotFound):
+        service.producer("looked-at").send(b"x").wait()
+    service.producer("ignored").send(b"x")
+    wait_until(lambda: "'ignored' were refused" in caplog.text, "the warning")
+    assert "looked-at" not in caplog.text
+
+
+@pytest.mark.parametrize("limit", [1, 10])
+@pytest.mark.parametrize("trouble", ["max_message", "max_bytes", "missing"])
+def test_a_hopeless_output_fails_only_its_input(client, service, queue, prepare, monkeypatch, trouble, limit):
+    monkeypatch.setattr(backlog, "MISSING_MS", 100)
+    producer = service.producer(prepare(30, **({} if trouble == "missing" else {trouble: 5_000})))
+    other = service.producer("missing") if trouble == "missing" else producer
+    client.configure(queue, max_failures=2)
+
+    def handle(*messages):
+        for message in messages:
+            other.send(bytes(9_000)) if message.body == b"13" else producer.send(message.body)
+        consumer.ack_many(messages)
+
+    with serving(consumer := service.consumer(queue), handle, limit):
+        wait_until(lambda: sum(counts(client, queue)) == 30, "all messages")
+    assert [it.body for it in client.peek(f"{queue}.dead")] == [b"13"]
+
+
+def test_a_service_can_send_into_its_own_full_queue(client, service, queue, prepare):
+    prepare(10)
+    client.configure(queue, max_messages=10)
+    producer = service.producer(queue)
+
+    def handle(message):
+        for _ in range(2 * (len(message.body) < 3)):
+            producer.send(message.body + b"+")
+        message.ack()
+
+    with serving(service.consumer(queue), handle):
+        wait_until(lambda: counts(client, queue) == (70, 0), "three generations")
+
+
+@pytest.mark.parametrize("limit", [1, 10])
+def test_an_exception_makes_only_the_culprit_a_dead_letter(client, daemon, queue, prepare, limit):
+    prepare(30)
+    for _ in range(12):
+        with suppress(ZeroDivisionError), penstock.connect(daemon.endpoint) as own, own.consumer(queue) as consumer:
+            while sum(counts(client, queue)) < 30:
+                messages = consumer.receive_many(limit, timeout=0.1)
+                consumer.ack_many([it for it in messages if 1 / (int(it.body) - 13)])
+    assert counts(client, queue) == (29, 1)
+
+
+@pytest.mark.parametrize(
+    ("error", "failures"),
+    [
+        (ValueError(), 1), (ExceptionGroup("", [KeyError()]), 1), (KeyboardInterrupt(), 0), (SystemExit(), 0),
+        (asyncio.CancelledError(), 0), (penstock.Timeout("away"), 0), (BrokenPipeError(), 0),
+    ],
+)  # fmt: skip
+def test_only_some_exceptions_blame_the_message(client, daemon, queue, prepare, error, failures):
+    async def serve():
+        with suppress(type(error)):
+            async with penstock.connect_async(daemon.endpoint) as own, own.consumer(queue) as consumer:
+                async for _ in consumer:
+                    raise error
+
+    prepare(1)
+    asyncio.run(serve())
+    assert client.consumer(queue).receive(timeout=60).failures == failures
+
+
+def test_a_message_that_was_passed_over_stays_leased_and_is_named(client, service, queue, prepare, caplog):
+    prepare(3)
+    consumer = service.consumer(queue, lease=3)
+    in_work = consumer.receive(timeout=60)
+    with serving(consumer, lambda it: it.offset == 1 or it.ack()):
+        wait_until(lambda: f"message {queue}/1, which stays leased" in caplog.text, "the warning")
+        assert client.describe(queue).leased == 2
+    assert in_work.id not in caplog.text
+
+
+def test_the_loop_outlasts_an_outage_only_without_a_limit(own_daemon, caplog):
+    with (
+        penstock.connect(own_daemon.endpoint, retry_for=None) as patient,
+        penstock.connect(own_daemon.endpoint) as hasty,
+    ):
+        patient.create_queue("q")
+        hasty._connection.retry_for(500)
+        with serving(patient.consumer("q"), lambda it: it.complete("back")):
+            own_daemon.kill()
+            with pytest.raises(penstock.Timeout):
+                next(iter(hasty.consumer("q")))
+            wait_until(lambda: "the client keeps waiting" in caplog.text, "the warning")
+            own_daemon.start()
+            assert patient.call("q", {}, timeout=60) == "back"
+
+
+def test_a_timeout_does_not_end_an_async_iteration(client, daemon, queue):
+    async def serve():
+        async with penstock.connect_async(daemon.endpoint) as own, own.consumer(queue) as consumer:
+            messages = aiter(consumer)
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(anext(messages), 0.01)
+            client.producer(queue).send(b"row").wait()
+            assert (await anext(messages)).body == b"row"
+            await messages.aclose()
+            assert await anext(messages, None) is None
+
+    asyncio.run(serve())
+
+
+@pytest.mark.parametrize("linger", [0, 0.01])
+def test_dropped_producers_send_their_messages_and_are_freed(client, queue, linger):
+    producers = weakref.WeakSet()
+    for _ in range(20):
+        producers.add(producer := client.producer(queue, linger=linger))
+        producer.send(b"x")
+    wait_until(lambda: client.describe(queue).ready == 20, "the messages")
+    gc.collect()
+    assert len(producers) <= 2
+
+
+def test_dropped_clients_get_a_warning(daemon, caplog):
+    connections = [penstock.connect(daemon.endpoint)._connection for _ in range(20)]
+    for connection in connections:
+        connection.close()
+    assert "clients were dropped unclosed" in caplog.text
+
+
+def test_the_dead_job_of_a_failed_call_is_listed(client, service, queue):
+    with serving(service.consumer(queue), lambda it: it.reject("bad")), pytest.raises(penstock.JobFailed):
+        client.call(queue, {})
+    assert client.job(f"{queue}/0").status() == "dead"
