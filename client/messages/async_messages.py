@@ -183,7 +183,7 @@ class _Messages(AsyncGenerator[AsyncMessage, None]):
     async def asend(self, value: None) -> AsyncMessage:
         return await anext(self)
 
-    async def athrow(self, *error: Any) -> AsyncMessage:  # type: ignore[override]
+    async def athrow(self, *error: Any) -> AsyncMessage:
         self._is_closed = True
         raise error[0]
 

@@ -10,7 +10,6 @@ from batches.works import WORKS
 
 
 @pytest.mark.long
-@pytest.mark.mpi
 def test_a_row_has_penstock_and_both_controls():
     environment = os.environ | {"PYTHONPATH": str(Path(__file__).parents[2] / "benchmarks")}
     command = [sys.executable, "-P", "-m", "batches", "--rounds=1", "fixed"]

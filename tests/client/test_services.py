@@ -273,10 +273,10 @@ def test_a_timeout_does_not_end_an_async_iteration(client, daemon, queue):
 
 
 @pytest.mark.parametrize("linger", [0, 0.01])
-def test_dropped_producers_send_their_messages_and_are_freed(client, queue, linger):
+def test_dropped_producers_send_their_messages_and_are_freed(client, service, queue, linger):
     producers = weakref.WeakSet()
     for _ in range(20):
-        producers.add(producer := client.producer(queue, linger=linger))
+        producers.add(producer := service.producer(queue, linger=linger))
         producer.send(b"x")
     wait_until(lambda: client.describe(queue).ready == 20, "the messages")
     gc.collect()
