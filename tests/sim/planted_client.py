@@ -5,7 +5,7 @@ from penstock.client.session.merging import Merged
 from .planting import plant
 
 
-@plant("later jobs overtake a merged request", 31, "penstock.client.session.window.Window._must_follow", "order")
+@plant("later jobs overtake a merged request", 31, "penstock.client.session.window.Window._must_follow", "order by key")
 def _(right, window, request):
     return request.op != "append" or isinstance(request, Merged)
 

@@ -36,7 +36,7 @@ FOUND_SOON = (
     "an old record of the journal is taken for a new one",
     "a torn record of the journal is believed",
     "thinning does not count the references",
-    "jobs with a key are merged",
+    "later jobs overtake a merged request",
     "the ids of merged jobs are permuted",
 )
 
