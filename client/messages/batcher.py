@@ -15,7 +15,6 @@ from ..types.message_options import Shape
 
 if TYPE_CHECKING:
     from ..tracing import SendSpan
-    from .tracked_sends import TrackedBatch
 
 BATCH_MAX = 1_000  # the default number of messages in a full batch
 BATCH_BYTES = 256 * 2**10
@@ -73,7 +72,7 @@ class Batch:
         self.error_seen = False  # true once the error has been raised to the application
         self.span: SendSpan | None = None  # the tracing span, or None if tracing is off
         self.is_checked = False  # true if Penstock itself sends the batch, and so will look at its receipt
-        self.tracked: TrackedBatch | None = None  # set while acks may depend on the batch, and after a refusal
+        self.tracked: Any = None  # a `TrackedBatch` while acks may depend on the batch, and after a refusal
 
     def add(self, body: bytes, size: int, header: Header = None) -> int:
         """Add a message of `size` bytes, and return its index in the batch."""

@@ -9,20 +9,17 @@ import logging
 import sys
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from ...common.errors import PenstockError
 from ..connection.alarm import Alarm
 from ..connection.steps import Steps, Wait
 from . import at_exit
 from .ack_batcher import Settlement
-from .ack_sender import nack_args
+from .ack_sender import AckSender, nack_args
 from .delivery import Delivery
 from .refusals import LOOK_MS, Blame
 from .tracked_sends import Outputs, Refusal, TrackedBatch
-
-if TYPE_CHECKING:
-    from .base_consumer import BaseConsumer
 
 HELD_MAX: Final = 10_000  # With this many held acks, a consumer hands over no further messages.
 UNWATCHED_MS: Final = 50  # This replaces LOOK_MS if the application has no receipt for a refused message.
@@ -96,8 +93,9 @@ class HeldAcks:
     out, for the next `flush`.
     """
 
-    def __init__(self, consumer: BaseConsumer[Any, Any]) -> None:
-        self.consumer, self.sender = consumer, consumer._ack_sender
+    def __init__(self, consumer: Any) -> None:
+        self.consumer = consumer
+        self.sender: AckSender = consumer._ack_sender
         self.connection = self.sender.connection
         self.count, self.limit = 0, HELD_MAX
         self.error: PenstockError | None = None

@@ -11,6 +11,7 @@ from ..connection.steps import Deadline, Steps, Wait
 from .ack_batcher import Settlement
 from .batcher import Batch
 from .held_acks import Hold
+from .tracked_sends import TrackedBatch
 
 
 class BatchSender(Protocol):
@@ -78,7 +79,8 @@ class BaseReceipt:
         raise outcome
 
     def _read(self) -> int | PenstockError:
-        batch, tracked = self._batch, self._batch.tracked
+        batch = self._batch
+        tracked: TrackedBatch | None = batch.tracked
         if tracked is not None and tracked.parts:
             return tracked.tell(self._index)
         return batch.error or batch.offset + self._index

@@ -10,18 +10,12 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Callable, Container, Iterator
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 from weakref import WeakKeyDictionary, WeakSet, WeakValueDictionary, ref
 
 from ...common.errors import AlreadyExists, PenstockError
 from .batcher import Batch
 from .refusals import Blame, Part
-
-if TYPE_CHECKING:
-    from .backlog import Backlog
-    from .base_consumer import BaseConsumer
-    from .held_acks import Hold
-    from .producer import BaseProducer
 
 
 class Actor:
@@ -65,11 +59,11 @@ class Share:
 class TrackedBatch:
     """A batch that acks may depend on. After a refusal, it is sent in `parts`, which so far end at `cursor`."""
 
-    def __init__(self, batch: Batch, producer: BaseProducer[Any]) -> None:
+    def __init__(self, batch: Batch, producer: Any) -> None:
         self.batch, self.producer = batch, producer
-        self.backlog: Backlog = producer._backlog
+        self.backlog = producer._backlog
         self.shares: list[Share] = []
-        self.holds: list[Hold] = []  # The acks that are waiting for this batch.
+        self.holds: list[Any] = []  # The acks that are waiting for this batch.
         self.receipts: list[ref[Any]] = []
         self.parts: list[Part] = []
         self.cursor = 0
@@ -143,8 +137,8 @@ class SendTracker:
     def __init__(self, variable: ContextVar[Actor | None], identify: Callable[[], int]) -> None:
         self.clock = 0
         self.has_sends = False
-        self.consumers: WeakSet[BaseConsumer[Any, Any]] = WeakSet()
-        self.backlogs: WeakValueDictionary[str, Backlog] = WeakValueDictionary()
+        self.consumers: WeakSet[Any] = WeakSet()
+        self.backlogs: WeakValueDictionary[str, Any] = WeakValueDictionary()
         self.closing_error: PenstockError | None = None  # An earlier refusal that closing a producer has raised.
         self._variable, self._identify = variable, identify
         self._trails: WeakKeyDictionary[Actor, Trail] = WeakKeyDictionary()
@@ -168,7 +162,7 @@ class SendTracker:
             self._variable.set(actor := Actor(self._identify()))
         return self._trail if actor is self._actor else self._switch(actor)
 
-    def note_send(self, producer: BaseProducer[Any], batch: Batch, index: int, receipt: object) -> TrackedBatch:
+    def note_send(self, producer: Any, batch: Batch, index: int, receipt: object) -> TrackedBatch:
         trail = self.find_trail()
         share = trail.shares.pop(batch, None) or self._add_share(trail, producer, batch)
         trail.shares[batch] = share
@@ -203,7 +197,7 @@ class SendTracker:
         self._actor, self._trail = actor, self._trails[actor]
         return self._trail
 
-    def _add_share(self, trail: Trail, producer: BaseProducer[Any], batch: Batch) -> Share:
+    def _add_share(self, trail: Trail, producer: Any, batch: Batch) -> Share:
         self.has_sends = True
         if len(trail.shares) >= trail.sweep_at:
             oldest = self.find_oldest() if any(each.error for each in trail.shares) else 0
@@ -213,6 +207,7 @@ class SendTracker:
                 if not each.done or (each.error is not None and not share.is_told and share.clocks[-1] > oldest)
             }
             trail.sweep_at = 2 * len(trail.shares)
-        tracked = batch.tracked = batch.tracked or TrackedBatch(batch, producer)
+        tracked: TrackedBatch = batch.tracked or TrackedBatch(batch, producer)
+        batch.tracked = tracked
         tracked.shares.append(share := Share(tracked, self._actor.receives))
         return share

@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from ...common import errors
 from ..connection.steps import Steps, Wait
 from ..session.request import Request
 from .ack_sender import nack_args
 from .delivery import Delivery
+from .prefetch import Prefetcher
 from .refusals import WARN_MS
-
-if TYPE_CHECKING:
-    from .base_consumer import BaseConsumer
 
 # These errors, and Penstock's retryable errors, say nothing about the message in hand.
 BLAMELESS: Final = (
@@ -37,8 +35,9 @@ def may_be_fault_of_message(error: BaseException) -> bool:
 class UnsettledMessages:
     """Fails a consumer's messages in hand after an exception, and warns about messages that hold it up."""
 
-    def __init__(self, consumer: BaseConsumer[Any, Any], lease_ms: int) -> None:
-        self._consumer, self._prefetcher = consumer, consumer._prefetcher
+    def __init__(self, consumer: Any, lease_ms: int) -> None:
+        self._consumer = consumer
+        self._prefetcher: Prefetcher = consumer._prefetcher
         self._patience_ms = lease_ms
         self._passed_ms: dict[Place, int] = {}  # Since when each message has been passed over.
         self._warned: set[Place] = set()
