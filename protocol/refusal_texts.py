@@ -1,4 +1,4 @@
-"""Texts of the broker's errors that clients read. Released programs rely on them, so they must not change."""
+"""The broker's error messages that clients parse. Released programs rely on them, so they must not change."""
 
 from __future__ import annotations
 
