@@ -42,6 +42,7 @@ ASKING_MS = 2_000  # if `retry_for` is shorter, as in shell completion, ssh must
 PATIENT_MS = 10_000
 ENDLESS_MS = 365 * 86_400_000  # A client that retries for this long has no limit worth mentioning.
 FOREVER_MS = 100 * ENDLESS_MS  # This stands for `retry_for=None`.
+LONG_OUTAGE_MS = 25_000  # The default of `retry_for`.
 
 Consistency = Literal["primary", "local"]
 
@@ -152,6 +153,11 @@ class BaseConnection(ABC):
     def stands(self) -> bool:
         """Whether there is a working connection, as far as the session knows."""
         return self.session.state is State.READY
+
+    @property
+    def has_long_outage(self) -> bool:
+        """Whether a client with `retry_for=None` is still waiting where other clients would have given up."""
+        return self.retry_for_ms == FOREVER_MS and self.session.measure_outage(self.now_ms()) >= LONG_OUTAGE_MS
 
     def limit(self, request: Request) -> None:
         """Give a request a deadline, so that its caller cannot wait forever."""

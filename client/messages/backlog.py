@@ -28,6 +28,11 @@ BATCH_OVERHEAD: Final = 1_000
 # The session has already waited for `retry_for`, or cannot go on at all.
 OUTAGES: Final = errors.Timeout, errors.NoQuorum, errors.NotPrimary, errors.Closed, errors.Unauthenticated
 OF_MESSAGE: Final = errors.TooLarge, errors.InvalidArgument, errors.AlreadyExists
+WAITING: Final = "messages for %r were refused, so they and the acks after them wait: %s"
+CIRCULAR: Final = (
+    "messages for %r wait in memory, and are lost if the program ends, because the acks of that queue go ahead to make "
+    "room; at 16 MiB, the program stands still until you raise the queue's limit: %s"
+)
 
 log = logging.getLogger("penstock")
 
@@ -88,8 +93,7 @@ class Backlog:
     def _is_needed(self, tracked: TrackedBatch, oldest: int) -> bool:
         if tracked.is_asked:
             return False
-        # In these two cases, a blocked `send` would never return.
-        if self.is_heavy and (self.is_circular or any(it._stopped and not it.closed for it in self._tracker.consumers)):
+        if self.is_heavy and self._tracker.is_stopping:  # A blocked `send` would keep the program from stopping.
             return False
         return tracked.is_owed or any(
             share.clocks[-1] > oldest and (share.is_of_receiver or not self.is_heavy) for share in tracked.shares
@@ -161,7 +165,7 @@ class Backlog:
             self._pause_ms = min(2 * self._pause_ms, PAUSE_MAX_MS)
             if self._pause_ms == PAUSE_MAX_MS and now_ms >= self._warn_ms:
                 self._warn_ms = now_ms + WARN_MS
-                log.warning("messages for %r were refused, so they and the acks after them wait: %s", self.queue, error)
+                log.warning(CIRCULAR if self.is_circular else WAITING, self.queue, error)
         else:
             self._offer()
         for tracked in final:

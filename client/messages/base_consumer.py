@@ -16,18 +16,20 @@ import threading
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Generic, TypeAlias, TypeVar
 
-from ...common.errors import Closed, InvalidArgument, shown
+from ...common.errors import Closed, InvalidArgument, Timeout, shown
 from ...common.units import Duration, duration_ms
 from ...protocol.job_needs import ROOM, Room
 from ..connection import operations
 from ..connection.base_connection import BaseConnection
 from ..connection.steps import Deadline, Steps, Wait
 from ..types.checks import several
+from . import at_exit
 from .ack_batcher import Settlement
 from .ack_sender import AckSender
 from .delivery import Delivery
 from .held_acks import HeldAcks, Hold
 from .large_bodies import with_whole_bodies
+from .leaving import unless_abandoned
 from .message import BaseMessage, runs_of
 from .prefetch import Prefetcher
 from .receipt import BaseAckReceipt, timed_out
@@ -265,6 +267,14 @@ class BaseConsumer(Generic[M, R]):
             return
         error = None if sys.exception() is self._outer_error else sys.exception()
         self.retire()
+        try:
+            yield from unless_abandoned(self._connection, self._settle_last(error))
+        except Timeout:
+            at_exit.unfinished.discard(self._held)  # The error says what the exit handler would say.
+            raise
+
+    def _settle_last(self, error: BaseException | None) -> Steps[None]:
+        """Wait for the last acks. `error` is the exception that closes the consumer, if there is one."""
         if self._connection.dead is None:
             yield Wait(lambda: not self._prefetcher.pulling)
         if self._connection.dead is None and self._held.count:

@@ -23,6 +23,9 @@ from .tracked_sends import Outputs, Refusal, TrackedBatch
 
 HELD_MAX: Final = 10_000  # With this many held acks, a consumer hands over no further messages.
 UNWATCHED_MS: Final = 50  # This replaces LOOK_MS if the application has no receipt for a refused message.
+RELEASED: Final = "goes back to its queue without a failure, because what was sent for it was refused"
+FAILED: Final = "has failed, because what was sent for it cannot be stored"
+SUSPECTED: Final = "will be delivered again, to find out for which message an output was sent that cannot be stored"
 
 log = logging.getLogger("penstock")
 
@@ -203,7 +206,7 @@ class HeldAcks:
         inputs = Counter[Refusal]()  # How many messages each refused output may belong to.
         for hold in self._holds if refused else ():
             inputs.update(each for each in hold.outputs.find_refusals() if each.blame is Blame.INPUT)
-        returned, suspects = 0, dict[Delivery, None]()
+        returned, suspects = dict[str, list[Hold]](), dict[Delivery, None]()
         for hold in refused:
             unseen = [each for each in hold.outputs.find_refusals() if has_crashed or not each.share.is_told]
             if not unseen:
@@ -212,21 +215,32 @@ class HeldAcks:
             cause = min(unseen, key=lambda each: (each.blame is Blame.NOBODY, inputs[each]))
             delivery, self.error = hold.delivery, cause.error
             if cause.blame is Blame.NOBODY:
+                fate = RELEASED
                 if self.connection.stands and not delivery.lost_why:  # Otherwise the end of the lease returns them.
                     self.sender._gather("release", delivery, hold.first, hold.end, {}, None)
-            elif inputs[cause] == hold.end - hold.first == delivery.take_of(hold.first)[3] == 1:
+            elif inputs[cause] == 1 and self._is_only_input(hold, cause):
+                fate = FAILED
                 self.sender._gather("nack", delivery, hold.first, hold.end, nack_args(None, cause.error), None)
             else:  # The broker finds the culprit among several messages when their lease ends, as after a crash.
+                fate = SUSPECTED
                 suspects[delivery] = None
             self._remove([hold], [_make_failure(delivery, cause.error)])
-            returned += hold.end - hold.first
+            returned.setdefault(f"{fate}: {cause.error}", []).append(hold)
         self.sender.send_open()
         for delivery in suspects:
             if not delivery.held and not delivery.left:
                 self.sender.extend(delivery, 1)
-        if returned:
-            text = "%d messages of %r were not acknowledged, because what was sent for them was refused: %s"
-            log.warning(text, returned, self.consumer.queue, self.error)
+        for reason, holds in returned.items():
+            delivery, others = holds[0].delivery, sum(hold.end - hold.first for hold in holds) - 1
+            name = f"{delivery.queue}/{delivery.offset_of(holds[0].first)}"
+            log.warning("message %s%s %s", name, f" (and {others} more)" if others else "", reason)
+
+    def _is_only_input(self, hold: Hold, refusal: Refusal) -> bool:
+        """Return whether an output that no other ack waits for was certainly sent for the message of this ack."""
+        if hold.end - hold.first > 1 or hold.delivery.take_of(hold.first)[3] > 1:
+            return False
+        # Another task may have sent it for a message that is still in hand.
+        return refusal.caller == hold.outputs.caller or not self.consumer._prefetcher._in_hand
 
     # -- for the exit handler --------------------------------------------------------------------------------------
 

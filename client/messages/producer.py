@@ -33,6 +33,7 @@ from .backlog import Backlog
 from .batcher import BATCH_BYTES, BATCH_MAX, MESSAGE_OVERHEAD, Batch, Batcher
 from .held_acks import wake
 from .in_order import PART_MAX, InOrder, Sent, args_of, parts
+from .leaving import unless_abandoned
 from .receipt import BaseReceipt, Receipt, timed_out
 from .refusals import LOOK_MS, REFUSED_MAX, WARN_MS, Part, Refusals
 from .tracked_sends import TrackedBatch
@@ -182,7 +183,11 @@ class BaseProducer(Generic[R]):
             yield Wait(self._has_room)
 
     def _has_room(self) -> bool:
-        return not self._batcher.is_crowded and not (self._batcher.parked and self._backlog.is_heavy)
+        if not self._batcher.is_crowded and not (self._batcher.parked and self._backlog.is_heavy):
+            return True
+        # A service that was told to stop has to reach the end of its loop.
+        tracker = self._connection.tracker
+        return bool(self._connection.has_long_outage and tracker is not None and tracker.is_stopping)
 
     def _send_last(self) -> None:
         """Send the open batch, and make the next refusal of each batch final. The lock must be held."""
@@ -200,10 +205,8 @@ class BaseProducer(Generic[R]):
         if not (yield Wait(lambda: all(batch.done for batch in batches), timeout_s)):
             raise timed_out(f"the replies for {self._name()}", timeout_s)
         with self._lock:
-            # The error of `close` comes too late for the program to make up for it, so its acks do not stand.
-            if self._refused.batches and not is_closing and (tracker := self._connection.tracker) is not None:
-                for batch, share in tracker.find_trail().shares.items():
-                    share.is_told |= share.tracked.producer is self and batch.error is not None
+            if self._refused.batches and self._connection.tracker is not None:
+                self._connection.tracker.note_raised(self, is_closing)
             self._refused.raise_first()
 
     def _close(self) -> Steps[None]:
@@ -211,7 +214,7 @@ class BaseProducer(Generic[R]):
             return
         try:
             if self._connection.dead is None:
-                yield from self._flush(None, is_closing=True)
+                yield from unless_abandoned(self._connection, self._flush(None, is_closing=True))
         except PenstockError as error:
             if self._connection.tracker is not None:
                 self._connection.tracker.closing_error = error

@@ -2,7 +2,8 @@
 
 Each thread or asyncio task has a **trail** of its unconfirmed sends. A logical clock advances with each receive and
 each send. An ack waits for what was sent since its message was received, by the receiver or by the caller of `ack`. A
-task that a receiver starts, as `asyncio.gather` does, shares the receiver's trail.
+task that a receiver starts, as `asyncio.gather` does, shares the receiver's trail. Its context also says after which
+receive it was started, so that an output that can never be stored is not blamed on the message of a neighbouring task.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Callable, Container, Iterator
 from contextvars import ContextVar
+from itertools import filterfalse
 from typing import Any, Final, NamedTuple
 from weakref import WeakKeyDictionary, WeakSet, WeakValueDictionary, ref
 
@@ -28,6 +30,15 @@ class Actor:
 
 OF_THREAD: Final = ContextVar[Actor | None]("penstock_thread", default=None)
 OF_TASK: Final = ContextVar[Actor | None]("penstock_task", default=None)
+# The trail and the clock of the latest receive in this task, or in the task that started it.
+_ORIGIN: Final = ContextVar[object]("penstock_origin", default=None)
+
+
+class Caller(NamedTuple):
+    """An asyncio task that sends or acks. Threads have trails of their own, and need no such record."""
+
+    origin: object
+    ident: int
 
 
 class Trail:
@@ -43,13 +54,14 @@ class Trail:
 class Share:
     """The messages that one actor has added to one batch: their indexes, and the clock at each of them."""
 
-    __slots__ = ("clocks", "indexes", "is_of_receiver", "is_told", "tracked")
+    __slots__ = ("callers", "clocks", "indexes", "is_of_receiver", "is_told", "tracked")
 
     def __init__(self, tracked: TrackedBatch, is_of_receiver: bool) -> None:
         self.tracked = tracked
         self.is_of_receiver = is_of_receiver
         self.clocks: list[int] = []
         self.indexes: list[int] = []
+        self.callers: dict[int, Caller] = {}  # By index.
         self.is_told = False  # Whether the application has been given the refusal.
 
     def between(self, since: int, until: int) -> list[int]:
@@ -102,14 +114,23 @@ class Refusal(NamedTuple):
     error: PenstockError
     blame: Blame
 
+    @property
+    def caller(self) -> Caller | None:
+        return self.share.callers.get(self.place)
+
 
 class Outputs:
-    """The messages in `shares` that were sent between two readings of the clock: a receive, and its ack."""
+    """The messages in `shares` that were sent between two readings of the clock: a receive, and its ack.
 
-    __slots__ = ("shares", "since", "until")
+    `caller` is the task that acks. If it was started for this receive, `origin` is its origin.
+    """
+
+    __slots__ = ("caller", "origin", "shares", "since", "until")
 
     def __init__(self, shares: list[Share], since: int, until: int) -> None:
         self.shares, self.since, self.until = shares, since, until
+        self.caller: Caller | None = None
+        self.origin: object = None
 
     def find_pending(self, sources: Container[str]) -> TrackedBatch | None:
         """Return a batch that the ack still has to wait for, or None. `sources` are the queues of its consumer."""
@@ -128,7 +149,13 @@ class Outputs:
             for first, end, _, error, blame in share.tracked.parts:
                 if error is not None and not isinstance(error, AlreadyExists):
                     places = share.between(self.since, self.until)
-                    yield from (Refusal(share, place, error, blame) for place in places if first <= place < end)
+                    refusals = (Refusal(share, place, error, blame) for place in places if first <= place < end)
+                    yield from filterfalse(self._is_of_neighbour, refusals)
+
+    def _is_of_neighbour(self, refusal: Refusal) -> bool:
+        if self.origin is None or refusal.blame is Blame.NOBODY or refusal.caller is None:
+            return False
+        return refusal.caller.origin != self.origin
 
 
 class SendTracker:
@@ -141,9 +168,21 @@ class SendTracker:
         self.backlogs: WeakValueDictionary[str, Any] = WeakValueDictionary()
         self.closing_error: PenstockError | None = None  # An earlier refusal that closing a producer has raised.
         self._variable, self._identify = variable, identify
+        self._has_tasks = variable is OF_TASK
         self._trails: WeakKeyDictionary[Actor, Trail] = WeakKeyDictionary()
         self._actor = Actor(0)  # The latest actor and its trail, which saves most lookups.
         self._trail = Trail(self._actor)
+
+    @property
+    def is_stopping(self) -> bool:
+        """Whether a consumer has been told to stop, and has not been closed yet."""
+        return any(each._stopped and not each.closed for each in self.consumers)
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether a consumer has been told to stop, and no other consumer is still running."""
+        consumers = [*self.consumers]
+        return any(each._stopped for each in consumers) and all(each._stopped or each.closed for each in consumers)
 
     def note_receive(self) -> Trail:
         """Note that the calling thread or task asks for messages, and return its trail."""
@@ -153,6 +192,8 @@ class SendTracker:
         actor.receives = True
         trail = self._trail if actor is self._actor else self._switch(actor)
         trail.asked_at = self.clock = self.clock + 1
+        if self._has_tasks:
+            _ORIGIN.set((trail, self.clock))
         return trail
 
     def find_trail(self) -> Trail:
@@ -169,6 +210,8 @@ class SendTracker:
         self.clock += 1
         share.clocks.append(self.clock)
         share.indexes.append(index)
+        if self._has_tasks:
+            share.callers[index] = Caller(_ORIGIN.get(), self._identify())
         share.tracked.receipts.append(ref(receipt))
         return share.tracked
 
@@ -183,7 +226,25 @@ class SendTracker:
                 if not batch.done or (batch.error is not None and not share.is_told):
                     share.tracked.is_owed = True
                     found.append(share)
-        return Outputs(found, since, self.clock) if found else None
+        if not found:
+            return None
+        outputs = Outputs(found, since, self.clock)
+        if self._has_tasks:
+            outputs.caller = Caller(_ORIGIN.get(), self._identify())
+            if outputs.caller.origin == (receivers[0], since):
+                outputs.origin = outputs.caller.origin
+        return outputs
+
+    def note_raised(self, producer: Any, is_closing: bool) -> None:
+        """Note that `flush` or `close` gives the caller the refusals of a producer.
+
+        The error of `close` comes too late for the acks before it. But a later ack shows that the program carried on.
+        """
+        shares = self.find_trail().shares
+        for batch, share in [*shares.items()]:
+            if share.tracked.producer is producer and batch.error is not None:
+                share.is_told |= not is_closing
+                del shares[batch]
 
     def find_oldest(self) -> int:
         """Return the clock at which the oldest unsettled message was received. No ack can need an earlier send."""

@@ -515,9 +515,13 @@ class Session:
             f"no broker at {names}" if self._unserved is None else f"no service at {names} ({self._unserved.message})"
         )
 
+    def measure_outage(self, now_ms: int) -> int:
+        """Return for how many milliseconds the client has been without a broker."""
+        return 0 if self.state in (READY, State.CLOSED) else now_ms - self._lost_ms
+
     def describe_outage(self, now_ms: int) -> str:
         """Return a warning if a client that was connected has been without a broker for OUTAGE_MS, or else ""."""
-        if self.state in (READY, State.CLOSED) or not self.epoch or now_ms - self._lost_ms < OUTAGE_MS:
+        if not self.epoch or self.measure_outage(now_ms) < OUTAGE_MS:
             return ""
         return f"{self.missing} for {(now_ms - self._lost_ms) // 1000} s: the client keeps waiting"
 

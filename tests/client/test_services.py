@@ -12,6 +12,7 @@ from kit.waiting import wait_until
 
 import penstock
 from penstock import QueueFull
+from penstock.client.connection import base_connection
 from penstock.client.messages import backlog, held_acks
 
 pytestmark = pytest.mark.slow
@@ -188,6 +189,71 @@ def test_a_hopeless_output_fails_only_its_input(client, service, queue, prepare,
     assert [it.body for it in client.peek(f"{queue}.dead")] == [b"13"]
 
 
+async def send_directly(producer, body):
+    await producer.send(body)
+
+
+async def send_in_a_task(producer, body):
+    await asyncio.gather(producer.send(body))
+
+
+@pytest.mark.long_except("send_directly")
+@pytest.mark.parametrize("send", [send_directly, send_in_a_task])
+def test_a_hopeless_output_of_one_task_fails_no_neighbour(client, daemon, queue, prepare, caplog, send):
+    out = prepare(2, max_message=5_000)
+    client.configure(queue, max_failures=1)
+
+    async def handle(message, producer, is_sent):
+        if message.offset:
+            await send(producer, bytes(9_000))
+            is_sent.set()
+            await asyncio.to_thread(wait_until, lambda: sum(counts(client, queue)), "the end of the neighbour")
+        else:
+            await is_sent.wait()
+            await send(producer, message.body)
+        await message.ack()
+
+    async def serve():
+        async with penstock.connect_async(daemon.endpoint) as it, it.consumer(queue) as consumer:
+            producer, is_sent = await it.producer(out), asyncio.Event()
+            async with asyncio.TaskGroup() as tasks:
+                for _ in range(2):
+                    tasks.create_task(handle(await consumer.receive(), producer, is_sent))
+
+    with pytest.raises(penstock.TooLarge):
+        asyncio.run(serve())
+    assert [it.body for it in client.peek(f"{queue}.dead")] == [b"1"]
+    assert counts(client, queue) == (1, 1)
+    assert f"message {queue}/1 has failed" in caplog.text
+
+
+def test_an_ack_stands_if_it_follows_the_error_of_closing_a_producer(client, service, queue, prepare):
+    out = prepare(1, max_message=1)
+    message = service.consumer(queue).receive(timeout=60)
+    with pytest.raises(penstock.TooLarge), service.producer(out) as producer:
+        producer.send(b"too large")
+    message.ack().wait()
+    assert counts(client, queue) == (1, 0)
+
+
+def test_sends_into_the_own_full_queue_wait_at_the_limit(client, service, queue, prepare, monkeypatch, caplog):
+    monkeypatch.setattr(backlog, "BYTES_MAX", 3_000)
+    prepare(10)
+    client.configure(queue, max_messages=10)
+    producer = service.producer(queue, batch_max=1)
+
+    def handle(message):
+        for _ in range(5 * (len(message.body) < 2)):
+            producer.send(message.body + b"+")
+        message.ack()
+
+    with serving(service.consumer(queue), handle):
+        wait_until(lambda: "raise the queue's limit" in caplog.text, "the warning")
+        client.configure(queue, max_messages=100)
+        wait_until(lambda: counts(client, queue) == (60, 0), "both generations")
+    service.close()
+
+
 def test_a_service_can_send_into_its_own_full_queue(client, service, queue, prepare):
     prepare(10)
     client.configure(queue, max_messages=10)
@@ -256,6 +322,36 @@ def test_the_loop_outlasts_an_outage_only_without_a_limit(own_daemon, caplog):
             wait_until(lambda: "the client keeps waiting" in caplog.text, "the warning")
             own_daemon.start()
             assert patient.call("q", {}, timeout=60) == "back"
+
+
+def press_ctrl_c(consumer):
+    raise KeyboardInterrupt
+
+
+@pytest.mark.long_except("stop")
+@pytest.mark.parametrize(
+    ("end", "error"), [(penstock.Consumer.stop, penstock.Timeout), (press_ctrl_c, KeyboardInterrupt)]
+)
+def test_a_service_without_a_limit_can_be_ended_during_an_outage(own_daemon, monkeypatch, end, error):
+    monkeypatch.setattr(base_connection, "LONG_OUTAGE_MS", 200)
+
+    def serve():
+        with penstock.connect(own_daemon.endpoint, retry_for=None) as client:
+            client.create_queue("q")
+            client.producer("q").send(b"input").wait()
+            with client.consumer("q") as consumer, client.producer("q", batch_max=1) as producer:
+                for message in consumer:
+                    own_daemon.kill()
+                    producer.send(b"output")
+                    message.ack()
+                    end(consumer)
+                    producer.send_many([bytes(17 << 20)])  # This call waits for room.
+
+    with pytest.raises(error):
+        serve()
+    own_daemon.start()
+    with penstock.connect(own_daemon.endpoint) as client:
+        assert client.describe("q").done == 0
 
 
 def test_a_timeout_does_not_end_an_async_iteration(client, daemon, queue):

@@ -1,0 +1,42 @@
+"""Lets a program with `retry_for=None` exit although its broker is away."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from functools import partial
+
+from ...common.errors import Timeout
+from ..connection.base_connection import FOREVER_MS, BaseConnection
+from ..connection.steps import Steps, Wait
+
+
+def unless_abandoned(connection: BaseConnection, closing: Steps[None]) -> Steps[None]:
+    """Run the steps that close a producer or consumer.
+
+    After Ctrl-C, a cancellation, `sys.exit` or `Consumer.stop`, they wait through an outage only as long as a client
+    with the default `retry_for` does, and then raise Timeout.
+    """
+    if connection.retry_for_ms != FOREVER_MS:
+        return (yield from closing)
+    is_interrupted = not isinstance(sys.exception(), Exception | None)
+
+    def is_over(ready: Callable[[], object]) -> object:
+        is_leaving = is_interrupted or (connection.tracker is not None and connection.tracker.is_stopped)
+        return ready() or (is_leaving and connection.has_long_outage)
+
+    try:
+        step = next(closing)
+        while True:
+            if not isinstance(step, Wait):
+                step = closing.send((yield step))
+                continue
+            in_time = yield Wait(partial(is_over, step.ready), step.timeout_s)
+            if in_time and not step.ready():
+                raise Timeout(
+                    f"the program is stopping, and there is {connection.session.missing}",
+                    "its last messages may not be stored, and its unacknowledged messages will be delivered again",
+                )
+            step = closing.send(in_time)
+    except StopIteration:
+        return None
