@@ -33,6 +33,10 @@ CIRCULAR: Final = (
     "messages for %r wait in memory, and are lost if the program ends, because the acks of that queue go ahead to make "
     "room; at 16 MiB, the program stands still until you raise the queue's limit: %s"
 )
+LOST: Final = (
+    "%d messages for %r are lost: the queue is still full, and the messages that they were sent for are acknowledged; "
+    "give a queue that feeds itself room for all its work, or no limit"
+)
 
 log = logging.getLogger("penstock")
 
@@ -44,7 +48,6 @@ class Backlog:
         self.queue = queue
         self.batches: deque[TrackedBatch] = deque()
         self.is_full = False  # Whether the latest refusal was for a lack of room in the queue.
-        self.is_circular = False  # Whether acks have gone ahead, because the sender itself consumes the queue.
         self._connection, self._tracker = connection, tracker
         self._alarm = Alarm(connection, self._offer)
         self._size, self._may_grow = 1, False
@@ -101,7 +104,7 @@ class Backlog:
 
     def _offer(self) -> None:
         if not self.batches:
-            self.is_full = self.is_circular = False
+            self.is_full = False
             self._pause_ms, self._missing_ms, self._unsent, self._review_bytes = PAUSE_MIN_MS, None, 0, 0
             return
         tracked = self.batches[0]
@@ -163,16 +166,20 @@ class Backlog:
         if self.batches:
             self._alarm.set(self._pause_ms)
             self._pause_ms = min(2 * self._pause_ms, PAUSE_MAX_MS)
-            if self._pause_ms == PAUSE_MAX_MS and now_ms >= self._warn_ms:
-                self._warn_ms = now_ms + WARN_MS
-                log.warning(CIRCULAR if self.is_circular else WAITING, self.queue, error)
         else:
             self._offer()
+        if lost := sum(len(each.batch.bodies) - each.cursor for each in final if each.is_bypassed):
+            log.error(LOST, lost, self.queue)
         for tracked in final:
             self._finish(tracked)
         if self.is_full and any(self.queue in consumer._sources for consumer in self._tracker.consumers):
             for tracked in [*self.batches]:
                 wake(tracked)
+        if self.batches and now_ms >= self._warn_ms:
+            is_at_risk = self.batches[0].is_bypassed
+            if is_at_risk or self._pause_ms == PAUSE_MAX_MS:
+                self._warn_ms = now_ms + WARN_MS
+                log.warning(CIRCULAR if is_at_risk else WAITING, self.queue, error)
 
     def _take_final(self, error: PenstockError, now_ms: int) -> list[TrackedBatch]:
         if error.retryable or isinstance(error, errors.SessionExpired):

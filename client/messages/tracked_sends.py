@@ -82,6 +82,7 @@ class TrackedBatch:
         self.parked_ms = 0  # When the batch entered the backlog.
         self.is_atomic = False
         self.is_owed = False  # Whether an ack depends on the batch.
+        self.is_bypassed = False  # Whether such an ack has gone ahead, so that only this process has the messages.
         self.is_asked = False  # Whether somebody is waiting for the outcome, so that the next refusal is final.
 
     def is_kept(self) -> bool:
@@ -140,7 +141,7 @@ class Outputs:
                 continue
             if not (tracked.backlog.is_full and tracked.backlog.queue in sources):
                 return tracked
-            tracked.backlog.is_circular = True  # The ack goes ahead, because only acks can make room.
+            tracked.is_bypassed = True  # The ack goes ahead, because only acks can make room.
         return None
 
     def find_refusals(self) -> Iterator[Refusal]:

@@ -53,6 +53,12 @@ class UnsettledMessages:
                 sender.settle("nack", (delivery, index, index + 1), nack_args(None, error), None)
             sender.send_open()
         if len(places) > 1 and connection.stands:
+            log.warning(
+                "any of %d messages of %r may have caused the exception: they are delivered again, and one at a time "
+                "if it recurs, so that only the culprit fails",
+                len(places),
+                self._consumer.queue,
+            )
             leases = sorted({delivery.lease for delivery, _ in places})
             for _ in range(EXPIRY_CHECKS):  # Closing the client before the leases have ended would just release them.
                 if len((yield Request("extend", {"leases": leases, "lease_ms": 1})).body["lost"]) == len(leases):

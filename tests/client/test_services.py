@@ -254,6 +254,18 @@ def test_sends_into_the_own_full_queue_wait_at_the_limit(client, service, queue,
     service.close()
 
 
+def test_the_loss_of_sends_into_the_own_full_queue_is_announced_and_counted(client, service, queue, prepare, caplog):
+    prepare(2)
+    client.configure(queue, max_messages=2)
+    producer, message = service.producer(queue), service.consumer(queue).receive(timeout=60)
+    producer.send_many([b"a", b"b"])
+    message.ack().wait()
+    wait_until(lambda: "are lost if the program ends" in caplog.text, "the warning")
+    with pytest.raises(QueueFull):
+        service.close()
+    assert f"2 messages for {queue!r} are lost" in caplog.text
+
+
 def test_a_service_can_send_into_its_own_full_queue(client, service, queue, prepare):
     prepare(10)
     client.configure(queue, max_messages=10)
@@ -375,8 +387,7 @@ def test_dropped_producers_send_their_messages_and_are_freed(client, service, qu
         producers.add(producer := service.producer(queue, linger=linger))
         producer.send(b"x")
     wait_until(lambda: client.describe(queue).ready == 20, "the messages")
-    gc.collect()
-    assert len(producers) <= 2
+    wait_until(lambda: (gc.collect(), len(producers))[1] <= 2, "the replies, which free the producers")
 
 
 def test_dropped_clients_get_a_warning(daemon, caplog):
