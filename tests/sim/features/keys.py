@@ -7,6 +7,8 @@ from collections.abc import Iterator, Mapping
 from itertools import pairwise
 from typing import Any
 
+from penstock.client.session.merging import WORTHWHILE
+
 from ..consumers import LeaseConsumer, Sender
 from ..ledger import SETTLING, Delivery, Ledger, one_at_a_time
 from ..spans import Span, fresh, given_back, leases, left_behind
@@ -15,7 +17,7 @@ from .feature import Feature, queue
 LANES, RELAY, PORTERS = "lanes", "relay", "porters"
 KEYS = ("a", "b", "c", "d", "")  # the last one: none
 FAILURES_MAX = 4
-MESSAGE_MAX = 1024
+MESSAGE_MAX = 200  # Only jobs of about the same size are merged.
 OPTIONS = {"ordered_by": "key", "max_failures": FAILURES_MAX, "max_message": MESSAGE_MAX}
 NEVER = 1 << 60
 
@@ -26,9 +28,9 @@ class Shipper(Sender):
     queue = LANES
 
     def send(self) -> None:
-        if self.random.random() < 0.1:  # If these jobs were merged, the large job would make its neighbour late.
+        if self.random.random() < 0.1:  # These jobs are merged, and the last one has the whole request refused.
             key = self.random.choice(KEYS[:-1])
-            for id in (*self.fresh_ids(2), "x" * MESSAGE_MAX):
+            for id in (*self.fresh_ids(WORTHWHILE), "x" * MESSAGE_MAX):
                 self.publish([f"{id}|{key}"], headers=[{"penstock-key": key}])
         keys = [self.random.choice(KEYS) for _ in range(self.random.choice((1, 1, 3, 5)))]
         ids = [f"{id}|{key}" for id, key in zip(self.fresh_ids(len(keys)), keys, strict=True)]
