@@ -178,6 +178,9 @@ drill-clone: $(READY) ## Let a new node copy MIB mebibytes from three others und
 drill-cutoff: $(READY) ## Cut one of three nodes off the network while a gigabyte is published.
 	PENSTOCK_FULL=1 $(BIN)/pytest -q -s $(ENDLESS) -m slow tests/faults/test_cut_off.py
 
+drill-network: $(READY) ## Send messages of every size, MPI batches and a join over links of 1 Gbit/s to 10 Mbit/s. It needs root.
+	NO_SKIPS=1 $(BIN)/pytest -q -s $(ENDLESS) tests/faults/test_network.py
+
 drill-values: $(READY) ## Pass 5 GiB through a local executor, and a result of 1 GiB through three nodes.
 	PENSTOCK_FULL=1 $(BIN)/pytest -q $(ENDLESS) -m slow tests/faults/test_large_values.py
 

@@ -285,7 +285,7 @@ OPERATIONS = {
     "hello": _uncounted(
         HOLDER,
         version=Integer(1), client=Optional(Text(), ""), session=Optional(Text()), read_only=Optional(FLAG, False),
-        user=Optional(Text()), password=Optional(Text()),
+        progress=Optional(FLAG, False), user=Optional(Text()), password=Optional(Text()),
     ),
     "ping": _uncounted(HOLDER),
     "end_wait": _uncounted(HOLDER, sequence=Integer(-limits.OFFSET_MAX, limits.OFFSET_MAX)),

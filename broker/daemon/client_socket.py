@@ -16,14 +16,16 @@ import math
 import os
 import time
 from collections.abc import Callable, Iterable, Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import zmq
 from zmq import zmq_poll
 
+from ...common.flow import LARGE_BYTES
 from ...common.sockets.curve import KeyPair, raw
 from ...common.sockets.listening import CannotListen, bind
 from ...common.text.endpoints import parse
+from ...protocol import wire
 from ..config import Limits
 from ..node.outbox import Frames, Message
 from ..node.turn_context import READERS, Counters
@@ -40,6 +42,7 @@ HANDSHAKE_MS = 10_000
 NOBLOCK, NOBLOCK_SNDMORE = int(zmq.NOBLOCK), int(zmq.NOBLOCK | zmq.SNDMORE)
 POLLIN = int(zmq.POLLIN)
 HEARTBEAT_MS = 10_000
+COPY_MAX = 4 << 20  # A larger reply is not copied, because that would delay the heartbeats to the replicas.
 # The name of the ZeroMQ message property that holds the number which `ConnectionGate` assigned to the connection.
 NUMBER = b"User-Id"
 PEER = "Peer-Address"
@@ -86,7 +89,7 @@ class ClientSocket:
         # This socket needs its own ZeroMQ context, because a context can have only one authentication (ZAP) handler.
         self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
         self._socket = self._context.socket(zmq.ROUTER)
-        self._send = super(zmq.Socket, self._socket).send  # This skips a wrapper that is written in Python.
+        self._send: Any = super(zmq.Socket, self._socket).send  # This skips a wrapper that is written in Python.
         for option, value in (
             (zmq.LINGER, 1000), (zmq.SNDHWM, 0), (zmq.RCVHWM, RECEIVED_MAX), (zmq.MAXMSGSIZE, frame_max),
             (zmq.HANDSHAKE_IVL, HANDSHAKE_MS), (zmq.HEARTBEAT_IVL, HEARTBEAT_MS),
@@ -98,6 +101,7 @@ class ClientSocket:
         self.gate = ConnectionGate(self._context, counters)
         self.flow = FlowControl(self.gate, counters)
         self.keys: dict[bytes, bytes] = {}
+        self.listeners: set[bytes] = set()  # The connections that are told about a large reply before it is sent.
         if own is not None:
             self._use_keys(own)
         self.change_limits(limits)
@@ -330,10 +334,13 @@ class ClientSocket:
                 continue  # The connection was closed some time ago.
             connection = names[name]
             try:
+                size = len(frames[-1])
+                if size >= LARGE_BYTES and name in self.listeners:
+                    self._announce(connection, frames)
                 send(connection.route, NOBLOCK_SNDMORE)
                 for frame in frames[:-1]:
                     send(frame, NOBLOCK_SNDMORE)
-                send(frames[-1], NOBLOCK)
+                send(frames[-1], NOBLOCK, size <= COPY_MAX)
             except zmq.ZMQError as error:
                 if error.errno != zmq.EHOSTUNREACH:
                     raise
@@ -343,6 +350,14 @@ class ClientSocket:
             if connection.sent_bytes > connection.allowed_bytes:
                 self.flow.check(connection)
         return lost
+
+    def _announce(self, connection: Connection, frames: Frames) -> None:
+        """Tell a client how large the following reply is, and which lease it has to renew while it waits for it."""
+        reply, size = wire.parse_reply(frames), sum(map(len, frames))
+        notice = wire.reply(reply.sequence, wire.PROGRESS, {"bytes": size, "lease": reply.body.get("lease")})
+        self._socket.send_multipart([connection.route, *notice], NOBLOCK)
+        connection.sent_bytes += HEADERS_BYTES + 3 * connection.seal_bytes + sum(map(len, notice))
+        connection.announced_bytes = size
 
     def greet(self, names: Sequence[bytes]) -> None:
         """Record that the node has accepted the hello request of these connections."""

@@ -51,6 +51,8 @@ class Connection:
     seal_bytes: int = 0  # The bytes that encryption adds to each frame.
     sent_bytes: int = 0
     arrived_bytes: int = 0  # How many of `sent_bytes` are known to have reached the client.
+    # The size of the last announced reply. It does not pause the connection, because its lease must be renewed.
+    announced_bytes: int = 0
     allowed_bytes: int = 0  # When `sent_bytes` exceeds this value, ask the kernel how much has been delivered.
     # Whether new requests must wait, because the connection is paused or rate-limited, or earlier requests are still
     # waiting.
@@ -114,7 +116,7 @@ class FlowControl:
             connection.sent_bytes = connection.arrived_bytes = acked or connection.sent_bytes
         elif acked is not None:  # For IPC connections, the kernel does not report how much was delivered.
             connection.arrived_bytes = acked
-        connection.allowed_bytes = connection.arrived_bytes + self.unread_bytes
+        connection.allowed_bytes = connection.arrived_bytes + self.unread_bytes + connection.announced_bytes
         if mark != connection.mark:
             connection.mark, connection.mark_s = mark, time.monotonic()
         return connection.sent_bytes <= connection.allowed_bytes

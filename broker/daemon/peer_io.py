@@ -33,7 +33,9 @@ from ...peers.transport.messages import (
     unpack_members,
 )
 from ...peers.transport.node_identity import IdentityConflict
+from ...peers.transport.transfers import Way
 from ...peers.transport.transport import PeerAddress, PeerTransport
+from ...protocol.version import FRAMES_PROTOCOL
 from ..commands.state_machine import StateMachine
 from ..node.node import Node, Turn
 from ..node.turn_context import ROOM_MS
@@ -114,7 +116,7 @@ class PeerIo:
             self._grace_ms = now_ms + self._heartbeat_ms
         self._heard_ms = now_ms
         peer_messages: list[RaftMessage] = []
-        for message in self.transport.receive():
+        for message in self.transport.receive(now_ms):
             if isinstance(message, MemberList):
                 if message.index > self._reported_index and message.sender in self.transport.addresses:
                     self._reported_members, self._reported_index = unpack_members(message), message.index
@@ -127,6 +129,9 @@ class PeerIo:
                     self._copies.append(message)
             else:
                 peer_messages.append(message)
+        for node, way in self.transport.moving:
+            self._note_movement(node, way, now_ms)
+        self.transport.cuts_frames = self.node.context.state.protocol >= FRAMES_PROTOCOL
         self.node.around.connected = self.transport.connected()
         self._look_at_disks(now_ms)
         lost = self.transport.lost()
@@ -140,6 +145,16 @@ class PeerIo:
             self._copies.clear()
             return [], [], False
         return peer_messages, lost, self.transport.drained and now_ms >= self._grace_ms
+
+    def _note_movement(self, node: int, way: Way, now_ms: int) -> None:
+        """Tell the timers that large messages are under way, so that they neither give up nor send them again."""
+        if way is Way.TO_PEER:
+            self.node.raft.note_leaving(node, now_ms)
+            self.snapshots.note_leaving(node, now_ms)
+            return
+        self.node.raft.note_arriving(node, way is Way.FROM_PEER, now_ms)
+        if way is Way.FROM_PEER:
+            self.repair.note_arriving(node, now_ms)
 
     def _check_disk_space(self, now_ms: int) -> None:
         """Report this node's free disk space to the other nodes, and pass their reports to the `Node`."""
@@ -245,6 +260,7 @@ class PeerIo:
     def wait_ms(self, now_ms: int) -> int:
         """Return how long the main loop may sleep if no message from another node arrives."""
         wait_ms = min(self.snapshots.wait_ms(now_ms), self.repair.wait_ms(now_ms))
+        wait_ms = min(wait_ms, max(0, self.transport.transfers.due_ms - now_ms))
         if self.awaited or self.disks.objecting:
             return self._heartbeat_ms
         return min(wait_ms, self._grace_ms - now_ms) if now_ms < self._grace_ms else wait_ms

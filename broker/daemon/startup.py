@@ -70,6 +70,7 @@ def make_node(
         {peer.id: peer.address for peer in config.cluster.peers},
         network_id(),
         paused=client_socket.flow.paused,
+        listeners=client_socket.listeners,
         keys=client_socket.keys,
         address_of=client_socket.address_of,
         host_of=client_socket.host_of,

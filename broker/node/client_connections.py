@@ -229,10 +229,16 @@ class ClientConnections:
                 context.propose(session.id, sequence, cmd.UseSequence(), b"", request_crc)
         self._connections[route] = Connection(session.id, context.now_ms)
         self.housekeeping.away.pop(session.id, None)
-        context.greeted.append(route)
+        self.greet(route, args)
         self.housekeeping.last_request_ms[session.id] = context.now_ms
         context.reply(route, sequence, self.welcome(session))
         return session
+
+    def greet(self, route: bytes, args: Mapping[str, Any]) -> None:
+        """Record that a connection's hello was accepted."""
+        self.context.greeted.append(route)
+        if args["progress"]:
+            self.context.around.listeners.add(route)
 
     def welcome(self, session: Session | None) -> dict[str, Any]:
         """Build the reply to a hello. `session` is None for a read-only connection."""
@@ -296,6 +302,7 @@ class ClientConnections:
 
         Their sessions remain, but a client that does not reconnect soon loses its leases.
         """
+        self.context.around.listeners.difference_update(routes)
         ended = {self._connections.pop(route).session for route in routes if route in self._connections}
         without_bye = ended & self.context.state.sessions.keys()
         if without_bye:

@@ -55,6 +55,7 @@ from .internal_errors import InternalErrors
 from .log_time import LogTime
 from .outbox import Message, Outbox
 from .request_handler import RequestHandler
+from .slow_commits import SlowCommits
 from .thinning import Thinning
 from .turn_context import REPLY_BYTES_MAX, Counters, Disk, Limits, Surroundings, TurnContext
 
@@ -115,6 +116,7 @@ class Node:
         self.checkpoint_policy = CheckpointPolicy(raft.log, state_machine.state.applied, now_ms)
         self.floor_max = 1 << 62  # Log entries above this index are kept for a node that is receiving a snapshot.
         self.outbox = Outbox()
+        self._slow_commits = SlowCommits(raft)
         self.event_buffer = EventBuffer(state_machine.state.last_event)
         self._primary_term = 0  # The term in which this node is acting as the primary, or 0 if it is a replica.
         # The command that creates the initial admin user. The primary proposes it if the broker has no users yet.
@@ -539,6 +541,7 @@ class Node:
         if self._primary_term and (raft.peers or self.outbox.held):
             self.outbox.put(raft.log.last, raft.round, replies, context.reply_bytes - self.outbox.held_bytes)
             replies = self.outbox.release(raft.log.commit, raft.confirmed_round)
+            replies += self._slow_commits.make_notices(self.around.listeners, now_ms)
         writes = checkpoint.Writes(ready.truncate_from, ready.entries, ready.hard, taken, thinned)
         return Turn(
             ready.broadcasts, writes, ready.messages, replies, context.greeted, self._postponed, ready.snapshot_targets,

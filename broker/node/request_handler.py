@@ -501,10 +501,10 @@ class RequestHandler:
         """Return whether this request is a hello for a read-only connection. If it is, register the connection."""
         if request.op != "hello" or request.args.get("read_only") is not True:
             return False
-        check_hello(request, bool(self.context.state.access.realm))
+        args = check_hello(request, bool(self.context.state.access.realm))
         self.connections.caller(route, ANYONE)
         self._readers.add(route)
-        self.context.greeted.append(route)
+        self.connections.greet(route, args)
         return True
 
     def _answer_locally(self, route: bytes, request: wire.Request) -> None:

@@ -120,6 +120,7 @@ class Surroundings:
     - `refusals` maps each node that cannot be connected to the reason.
     - `disks` maps each node to its disk identity.
     - `paused` holds the connections that get no messages for now, because their clients are not reading.
+    - `listeners` holds the connections whose hello has asked for `progress` notices. The node maintains this set.
     - `keys` maps each connection to its public key, if there are users.
     - `node_keys` holds the public keys of the nodes, which have every right.
     - `address_of` and `host_of` return the address and the host of a connection's client, or None if unknown.
@@ -136,6 +137,7 @@ class Surroundings:
     refusals: Mapping[int, str] = field(default_factory=dict)
     disks: Disks = field(default_factory=dict)
     paused: set[bytes] = field(default_factory=set)
+    listeners: set[bytes] = field(default_factory=set)
     keys: dict[bytes, bytes] = field(default_factory=dict)
     node_keys: set[bytes] = field(default_factory=set)
     address_of: Callable[[bytes], str | None] = lambda route: None

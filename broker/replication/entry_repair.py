@@ -42,6 +42,7 @@ class EntryRepair:
         self._copies: list[tuple[int, RepairMessage]] = []
         self._due_ms = 0
         self._tries = 0
+        self._asked = 0  # The node that has the latest requests.
         self._update_wanted()
         if self._wanted:
             logger.warning(
@@ -62,6 +63,11 @@ class EntryRepair:
                 self._give_copy(message)
             elif message.index in self._wanted:
                 self._repair(message)
+
+    def note_arriving(self, node: int, now_ms: int) -> None:
+        """Handle the news that data from `node` is arriving, which may be the copy that it was asked for."""
+        if node == self._asked:
+            self._due_ms = now_ms + AGAIN_MS
 
     def _give_copy(self, request: RequestEntry) -> None:
         raw = self.log.sound_entry(request.index) if request.index <= self.raft.log.commit else None
@@ -86,7 +92,7 @@ class EntryRepair:
             return
         self.log.replace_entry(copy.index, copy.raw)
         logger.warning("log entry %d was damaged, and is repaired with the copy of node %d", copy.index, copy.sender)
-        self._due_ms = 0
+        self._due_ms = self._asked = 0
         self._update_wanted()
 
     def next_messages(self, now_ms: int) -> list[tuple[int, RepairMessage]]:
@@ -98,7 +104,7 @@ class EntryRepair:
         self._update_wanted()
         others = [node for node in self.raft.members.everyone if node != self.raft.node]
         if others:
-            to = others[self._tries % len(others)]
+            to = self._asked = others[self._tries % len(others)]
             self._tries += 1
             term, node = self.raft.term, self.raft.node
             messages += [(to, RequestEntry(term, node, index)) for index in self._wanted[:REQUESTS_MAX]]

@@ -97,6 +97,13 @@ class SnapshotService:
             self._kept.setdefault(node, _KeptEntries(self._export.index, now_ms)).progress_ms = now_ms
             logger.info("sending a snapshot up to entry %d to node %d, which lags behind", self._export.index, node)
 
+    def note_leaving(self, node: int, now_ms: int) -> None:
+        """Handle the news that data for this node is still on its way."""
+        if node in self._senders:
+            self._senders[node].note_leaving(now_ms)
+        if node in self._kept:
+            self._kept[node].progress_ms = now_ms
+
     def install(self, now_ms: int) -> StateMachine | None:
         """If a snapshot has arrived completely, replace the log and the stored data with it and return the new state.
 

@@ -20,6 +20,7 @@ from typing import Any, NamedTuple, Protocol
 
 import msgpack
 
+from ...common.flow import HANDLED_BYTES_PER_MS
 from ...peers.transport.messages import SnapshotChunk
 from ..storage.snapshot_export import chain
 from ..storage.snapshot_import import BadSnapshot, NoRoom
@@ -107,6 +108,16 @@ class SnapshotSender:
             self._acked = 0
             self._rewind()
 
+    def note_leaving(self, now_ms: int) -> None:
+        """Do not count the time since the last piece was sent, because pieces are still on their way."""
+        self._progress_ms = min(now_ms, self._progress_ms + now_ms - self._sent_ms)
+        self._sent_ms = now_ms
+
+    @property
+    def _again_ms(self) -> int:
+        """When the unacknowledged pieces are sent again. The receiver is silent while it writes them."""
+        return self._sent_ms + AGAIN_MS + self._unacked_bytes // HANDLED_BYTES_PER_MS
+
     def _rewind(self) -> None:
         self._next = self._acked
         self._unacked.clear()
@@ -117,7 +128,7 @@ class SnapshotSender:
 
         Sending pauses while WINDOW_BYTES are unacknowledged.
         """
-        if self._unacked and now_ms >= self._sent_ms + AGAIN_MS:
+        if self._unacked and now_ms >= self._again_ms:
             # If the receiver still asks for a piece that it had acknowledged, it has restarted since, so resend from
             # that piece.
             self._acked = self._acked if self._lower is None else self._lower
@@ -150,8 +161,7 @@ class SnapshotSender:
         """Return the time at which `due` or `is_stuck` must next be called."""
         if self._may_send:
             return now_ms
-        again_ms = self._sent_ms + AGAIN_MS
-        return min(again_ms, self._progress_ms + GIVE_UP_MS)
+        return min(self._again_ms, self._progress_ms + GIVE_UP_MS)
 
 
 class Arrived(NamedTuple):

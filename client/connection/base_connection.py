@@ -163,8 +163,10 @@ class BaseConnection(ABC):
         """Give a request a deadline, so that its caller cannot wait forever."""
         if not self.is_impatient and isinstance(request, PatientRequest):
             return
-        limit_ms = self.now_ms() + request.wait_ms + self.retry_for_ms
-        limit_ms += IMPATIENT_SLACK_MS if self.is_impatient else CALL_SLACK_MS
+        patience_ms = self.retry_for_ms + (IMPATIENT_SLACK_MS if self.is_impatient else CALL_SLACK_MS)
+        if not 0 < request.patience_ms < patience_ms:
+            request.patience_ms = patience_ms
+        limit_ms = self.now_ms() + request.wait_ms + request.patience_ms
         request.deadline_ms = limit_ms if request.deadline_ms is None else min(request.deadline_ms, limit_ms)
 
     def _read(self, request: Request) -> Request:

@@ -13,6 +13,7 @@ from typing import Protocol
 import zmq
 
 from ...common.errors import LimitReached, ProtocolError
+from ...common.flow import ByteCounts, Flow
 from ...common.sockets.open_files import check_free_files
 from ...common.sockets.shared_context import ContextShare
 from ..session.request import Request
@@ -22,6 +23,7 @@ from .socket import NodeSocket
 from .ssh_link import SshLogins
 
 POLL_MAX_MS = 5_000  # the longest time between two runs of the timers
+LOOK_MS = 200  # the shortest time between two checks of the kernel's counters
 WARN_MS = 60_000  # the time between two warnings about an outage
 NOT_ATTEMPTED = "cannot even try to connect to"  # the start of the reason if libzmq refuses an endpoint
 FILES = 10  # the file descriptors needed for a connection and its address lookup
@@ -60,6 +62,7 @@ class IoLoop:
         self.is_closing = False  # If true, the client itself has ended the session.
         self.logs_outages = False
         self._warn_ms = 0
+        self._flow = Flow(0)
 
     def turn(self, now_ms: int) -> bool:
         """Send and receive everything pending, and run the timers that are due.
@@ -154,6 +157,8 @@ class IoLoop:
                 return  # no request is outstanding, and checking the socket again costs as much as receiving a message
 
     def _run_timers(self, now_ms: int) -> None:
+        if self._session.outstanding and self.socket is not None and now_ms >= self._flow.looked_ms + LOOK_MS:
+            self._look_at_flow(self.socket, now_ms)
         self._session.tick(now_ms)
         if self.logs_outages and now_ms >= self._warn_ms and (outage := self._session.describe_outage(now_ms)):
             self._warn_ms = now_ms + WARN_MS
@@ -163,6 +168,13 @@ class IoLoop:
                 timer.tick(now_ms)
         self.tick_ms = min((timer.due_ms for timer in self.timers), default=now_ms + POLL_MAX_MS)
         self.tick_ms = min(self.tick_ms, self._session.next_ms(now_ms), now_ms + POLL_MAX_MS)
+
+    def _look_at_flow(self, socket: NodeSocket, now_ms: int) -> None:
+        counts, flow = socket.count_bytes(), self._flow
+        self._session.transfers.has_counters = counts is not None
+        flow.look(counts or ByteCounts(), now_ms)
+        if flow.is_arriving or flow.is_leaving:
+            self._session.note_movement(flow.since_ms, now_ms)
 
     def _renew_epoch(self) -> None:
         if self._epoch:
@@ -176,7 +188,7 @@ class IoLoop:
         """Close the current socket, and open one to the endpoint that the session has chosen."""
         session = self._session
         while session.link != self._link:
-            self._link = session.link
+            self._link, self._flow = session.link, Flow(now_ms)
             if self.socket is not None:
                 if self.before_close is not None:
                     self.before_close(self.socket)

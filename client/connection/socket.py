@@ -14,8 +14,10 @@ from typing import Any
 import zmq
 
 from ...common.errors import LimitReached, Unauthenticated
+from ...common.flow import ByteCounts
 from ...common.sockets.curve import NO_ROOM
 from ...common.sockets.host_search import HostSearch
+from ...common.sockets.kernel_socket import count_bytes, has_counters
 from ...common.sockets.monitor import socket_event
 from ...common.text.endpoints import Endpoint, parse
 from ...common.text.ssh_addresses import is_ssh
@@ -25,6 +27,7 @@ from .ssh_link import SshLink, SshLogins
 
 EVENTS = (
     zmq.EVENT_HANDSHAKE_SUCCEEDED
+    | zmq.EVENT_CONNECTED
     | zmq.EVENT_DISCONNECTED
     | zmq.EVENT_CLOSED
     | zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL
@@ -53,7 +56,7 @@ OPTIONS = {
     zmq.CONNECT_TIMEOUT: 5_000,
     zmq.HANDSHAKE_IVL: 5_000,
     zmq.HEARTBEAT_IVL: 5_000,
-    zmq.HEARTBEAT_TIMEOUT: 15_000,
+    zmq.HEARTBEAT_TIMEOUT: 60_000,  # libzmq also cuts a frame that is still arriving.
     zmq.HEARTBEAT_TTL: 15_000,
     zmq.MAXMSGSIZE: 2**30,
 }
@@ -93,6 +96,7 @@ class NodeSocket:
         # a host name lookup or an ssh login, which yields the address that libzmq connects to
         self._search: HostSearch | SshLink | None = None
         self._is_found = False
+        self._fd = -1  # The descriptor of the connection, if the kernel counts its bytes.
         try:
             for option, value in OPTIONS.items():
                 self._socket.set(option, value)
@@ -161,6 +165,9 @@ class NodeSocket:
             return None
         event = socket_event(monitor.recv_multipart(NOBLOCK))
         kind = event.event
+        if kind == zmq.EVENT_CONNECTED:  # The handshake is still to come.
+            self._fd = event.value if has_counters(self.endpoint) else -1
+            return self.event()
         if kind == zmq.EVENT_HANDSHAKE_FAILED_AUTH and event.value == NO_ROOM:
             message = f"{self.endpoint} takes no further connection of this user now"
             self.refusal = LimitReached(message, CLOSE_SOME, retryable=True)
@@ -173,6 +180,13 @@ class NodeSocket:
             self._credentials.broken.pop(self.endpoint, None)
         why = REASONS.get(kind, "")
         return search.why or why if isinstance(search, SshLink) and why else why
+
+    def count_bytes(self) -> ByteCounts | None:
+        """Return the kernel's counters for the connection, or None if its progress cannot be seen."""
+        if self._fd < 0:
+            return ByteCounts() if self.endpoint.startswith("ipc://") else None  # A local socket is never slow.
+        counts = count_bytes(self._fd)
+        return counts if counts.received else None
 
     @staticmethod
     def _get(socket: zmq.Socket[bytes], option: int) -> int:

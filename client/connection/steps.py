@@ -66,7 +66,8 @@ class Deadline:
         A timeout limits the wait for a job, and not the download of its large result.
         """
         if self._end_s is not None and request.op != "value_read":
-            request.deadline_ms = math.ceil(self._end_s * 1000) + LATE_MS  # on the clock of `BaseConnection.now_ms`
+            # This time is on the clock of `BaseConnection.now_ms`.
+            request.deadline_ms = request.last_ms = math.ceil(self._end_s * 1000) + LATE_MS
 
     def end_now(self) -> None:
         self._end_s = monotonic()
@@ -84,6 +85,17 @@ class Deadline:
         """Return how long a request may wait at the broker: until the deadline, but at most `longest_ms`."""
         left_s = self.left_s
         return longest_ms if left_s is None else min(longest_ms, math.ceil(left_s * 1000))
+
+
+class Patience(Deadline):
+    """A limit for the time that each request may go without progress, however long the whole operation takes."""
+
+    def __init__(self, patience_s: float) -> None:
+        super().__init__(None)
+        self._patience_ms = math.ceil(patience_s * 1000)
+
+    def bound(self, request: Request) -> None:
+        request.patience_ms = self._patience_ms
 
 
 def raise_in(steps: Steps[T], error: BaseException) -> Step:

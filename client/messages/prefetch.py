@@ -9,7 +9,7 @@ the queue is empty, a pull asks only for what `receive` is waiting for, since th
 messages that are stuck behind a slow message are given back, because another consumer may be idle.
 
 With `prefetch=0`, a pull is sent only while a `receive` is waiting. Messages that arrive after the wait has ended are
-given back.
+given back, unless they took long to cross the link: the next `receive` would then fare no better.
 
 A message is leased from the moment the broker answers the pull. `tick` renews all leases after each third of the lease
 duration, and the reply also reports ended leases and cancelled jobs. `BaseConsumer` calls all methods except `wait`
@@ -20,10 +20,10 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any
 
-from ...common.errors import LeaseLost, PenstockError
+from ...common.errors import Closed, LeaseLost, PenstockError, TooLarge
 from ..connection.base_connection import BaseConnection
 from ..connection.steps import Deadline, Steps, Wait
 from ..session.request import Request
@@ -39,6 +39,18 @@ ANSWER_S = 1.0  # how long to wait for the answer to a pull that was asked to en
 NEVER_MS = 2**62
 
 log = logging.getLogger("penstock")
+
+
+class Pull(Request):
+    """A request for messages. If they are large, the broker first names their `lease`, so that it can be renewed."""
+
+    __slots__ = ("lease", "on_lease")
+    lease: int | None
+    on_lease: Callable[[], None]
+
+    def announce(self, notice: Mapping[str, Any]) -> None:
+        self.lease = notice.get("lease")
+        self.on_lease()
 
 
 class Prefetcher:
@@ -78,9 +90,10 @@ class Prefetcher:
         self._renew = renew
         self._buffer: deque[Delivery] = deque()
         self._requested = 0  # the number of messages that the unanswered pull requests may bring
-        self._pulls: set[Request] = set()  # the unanswered pull requests
+        self._pulls: set[Pull] = set()  # the unanswered pull requests
         # The next times at which `tick` renews leases, pulls again, and checks for stuck prefetched messages.
         self._renew_ms = self._pull_ms = self._look_ms = NEVER_MS
+        self._announced_ms = 0  # when the broker last announced a large delivery
         self._receivers = 0  # the number of waiting `receive` calls (prefetch=0 only)
         self._closed = False
         connection.timers.append(self)
@@ -253,15 +266,23 @@ class Prefetcher:
         self._requested += credit
         asked_ms = self._connection.now_ms()
         args = {**self._sources(), "lease_ms": self._lease_ms, "messages": credit, "wait_ms": wait_ms}
-        pull = Request("pull", args, wait_ms=wait_ms, then=lambda request: self._pulled(request, credit, asked_ms))
+        pull = Pull("pull", args, wait_ms=wait_ms, then=lambda request: self._pulled(request, credit, asked_ms))
+        pull.lease, pull.on_lease = None, self._expect_large
         self._pulls.add(pull)
         self._connection.ask(pull)
+
+    def _expect_large(self) -> None:
+        self._announced_ms = self._connection.now_ms()
+        if self._renew and not self._closed:
+            self.start_renewing()
 
     def _pulled(self, request: Request, credit: int, asked_ms: int) -> None:
         self._pulls.discard(request)
         self._requested -= credit
         if request.error is not None:
             self.error = request.error
+            if isinstance(request.error, TooLarge) and isinstance(request, Pull) and request.lease is not None:
+                self._connection.ask(Request("release", {"lease": request.lease}))  # Another link may be fast enough.
         elif request.body["lease"] is None:
             now_ms = self._connection.now_ms()
             if self._pace is not None:
@@ -270,11 +291,19 @@ class Prefetcher:
                 self.pull_if_low()  # this branch also covers pulls that the consumer itself ended early
             else:
                 self._pull_ms = self._set_due(now_ms + PAUSE_MS)
-        elif self._closed or (self._prefetch == 0 and not self._receivers):
+        elif self._closed or (self._prefetch == 0 and not self._receivers and not self._keep_for_next(request)):
             # No `receive` waits any more. If the messages were kept, their lease would be renewed forever.
             self._ack_sender.release(request.body["lease"], [(each[0], each[1]) for each in request.body["ranges"]])
         else:
             self._received(Delivery(self._consumer, request.body, request.data or b""))
+
+    def _keep_for_next(self, pull: Request) -> bool:
+        """If these messages were slow to arrive, set the time when they are given back, and return True."""
+        now_ms = self._connection.now_ms()
+        if not isinstance(pull, Pull) or pull.lease is None or now_ms - self._announced_ms < ANSWER_S * 1000:
+            return False
+        self._look_ms = self._set_due(now_ms + self._lease_ms // 3)
+        return True
 
     def _received(self, delivery: Delivery) -> None:
         self.open[delivery.lease] = delivery
@@ -307,7 +336,9 @@ class Prefetcher:
             self._renew_ms = NEVER_MS
             if self.on_renewal is not None:
                 self.on_renewal(now_ms)
-            if leases := [lease for lease, delivery in self.open.items() if self._renew or delivery.held]:
+            leases = [lease for lease, delivery in self.open.items() if self._renew or delivery.held]
+            leases += [pull.lease for pull in self._pulls if self._renew and pull.lease is not None]
+            if leases:
                 self._renew_ms = now_ms + max(1, self._lease_ms // 3)
                 args = {"leases": leases, "lease_ms": self._lease_ms}
                 self._connection.ask(Request("extend", args, then=self._renewed))
@@ -320,6 +351,8 @@ class Prefetcher:
         is_held_up = not self._wanted and self.buffered > HELD_UP * (self._taken - self._taken_before)
         if self._pace is not None and is_held_up:
             self._pace.forget()
+            self._give_back()
+        elif self._prefetch == 0 and not self._receivers:
             self._give_back()
         self._taken_before = self._taken
         self._look_ms = now_ms + LOOK_MS if self.buffered else NEVER_MS
@@ -358,7 +391,7 @@ class Prefetcher:
         return at_ms
 
     def _renewed(self, request: Request) -> None:
-        if request.error is not None:
+        if request.error is not None and not isinstance(request.error, Closed):
             log.warning("the leases of %r could not be renewed: %s", self._consumer.queue, request.error)
         for lease, first, count in request.body.get("cancelled", ()):
             if (delivery := self.open.get(lease)) is not None:

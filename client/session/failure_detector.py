@@ -65,20 +65,28 @@ class FailureDetector:
         self._received_ms = now_ms
         self._probed_ms = None
 
+    def note_movement(self, since_ms: int) -> None:
+        """Record that data has crossed the connection after `since_ms`, so that replies may be waiting behind it."""
+        if since_ms > self._received_ms:
+            self.received(since_ms)
+
     def answered(self, now_ms: int) -> None:
         """Record that a request has succeeded. This also resets the silence timeout to its initial value."""
         self._received_ms = now_ms
         self._probed_ms = None
         self._silences = 0
 
-    def judge(self, expected_ms: int, now_ms: int) -> Next:
-        """Decide whether to keep waiting, ping the node, or disconnect. A reply has been due since `expected_ms`."""
+    def judge(self, expected_ms: int, now_ms: int, grace_ms: int = 0) -> Next:
+        """Decide whether to keep waiting, ping the node, or disconnect. A reply has been due since `expected_ms`.
+
+        The reply to the ping may take `grace_ms` longer than usual, because it waits behind large messages.
+        """
         if now_ms - max(expected_ms, self._received_ms) <= self.silence_ms:
             return Next.WAIT
         if self._probed_ms is None:
             self._probed_ms = now_ms
             return Next.PROBE
-        if now_ms - self._probed_ms <= self.silence_ms:
+        if now_ms - self._probed_ms <= self.silence_ms + grace_ms:
             return Next.WAIT
         self._silences += 1
         return Next.LEAVE

@@ -44,6 +44,7 @@ class Merged(Request):
 
     def __init__(self, first: Submission) -> None:
         Request.__init__(self, "append", first.args, deadline_ms=first.deadline_ms)
+        self.last_ms, self.patience_ms = first.last_ms, first.patience_ms
         self.members, self.asked_ms, self._bytes = [first], first.asked_ms, len(first.payload or b"")
 
     def add(self, job: Submission, max_batch: int, max_message: int) -> bool:

@@ -19,14 +19,18 @@ class Request:
     Attributes:
         counted: Whether the request changes something. Its sequence number then makes a repeat harmless.
         wait_ms: How long the request may wait at the broker.
+        deadline_ms: When the request fails with Timeout. A large transfer can postpone it if there is `patience_ms`.
+        patience_ms: How long the reply may be overdue while no data moves, or 0.
+        last_ms: The caller's own deadline, which nothing postpones, or None.
         single: If true, the request fails instead of being repeated when its connection is lost.
         then: A callback that runs once when the request is done, in the thread that received the reply.
         orphaned: A function that returns the requests that undo this request if its caller was cancelled.
     """
 
     __slots__ = (
-        "args", "asked_ms", "body", "counted", "data", "deadline_ms", "done", "error", "frames", "link", "op",
-        "orphaned", "payload", "refused_ms", "sent_ms", "sequence", "single", "then", "wait_ms",
+        "__weakref__", "args", "asked_ms", "body", "counted", "data", "deadline_ms", "done", "error", "frames",
+        "last_ms", "link", "op", "orphaned", "patience_ms", "payload", "refused_ms", "sent_ms", "sequence", "single",
+        "then", "wait_ms",
     )  # fmt: skip
 
     def __init__(
@@ -46,7 +50,8 @@ class Request:
         self.payload = payload
         self.counted = op in COUNTED
         self.wait_ms = wait_ms
-        self.deadline_ms = deadline_ms
+        self.deadline_ms = self.last_ms = deadline_ms
+        self.patience_ms = 0
         self.single = single
         self.then = then
         self.orphaned = orphaned
@@ -61,6 +66,9 @@ class Request:
         self.sent_ms = 0
         # when a node first refused the request with one of the errors in `ELSEWHERE`
         self.refused_ms: int | None = None
+
+    def announce(self, notice: Mapping[str, Any]) -> None:
+        """Handle the broker's notice that a large reply is on its way. Most requests have nothing to do."""
 
 
 class OneWayRequest(Request):

@@ -4,9 +4,10 @@ The caller (`IoLoop` or a simulation) reports events through `ask`, `connected`,
 After each event, it calls `send_held`, sends the messages in `sends` and completes the requests in `finished`. When the
 number `link` changes, it closes its connection, and connects to `endpoint` unless that is None.
 
-After each reconnect, the session sends all outstanding requests again, unchanged and in order. Requests that change
-something are "counted": the broker remembers their replies by sequence number, so nothing is done twice. The sequence
-number of an abandoned counted request must still be used, so the session sends a counted `ping` in its place.
+After each reconnect, the session sends all outstanding requests again, in order. They are unchanged, except that a long
+poll asks only for the rest of its wait. Requests that change something are "counted": the broker remembers their
+replies by sequence number, so nothing is done twice. The sequence number of an abandoned counted request must still be
+used, so the session sends a counted `ping` in its place.
 
 When the broker has ended a session, the request that it refused for that reason, and later requests on the same
 connection, were certainly not carried out. They are sent again in a new session. Counted requests with an unknown
@@ -44,6 +45,7 @@ from .known_nodes import KnownNodes
 from .merging import WORTHWHILE, Merged, Submission
 from .node_selection import NodeSelection
 from .request import ELSEWHERE, TEMPORARY, KeptRequest, Request
+from .transfers import Transfers
 from .window import Window
 
 DROPPED_MS = 3 * SILENCE_MS  # a reply that is overdue by this long counts as lost, even if other replies still arrive
@@ -53,6 +55,7 @@ NEVER_MS = 2**62
 OUTAGE_MS = 2_000
 END_WAIT_REVISION = 5  # the first protocol revision with the request `end_wait`
 WRITES_AHEAD = 3  # With this many write requests in flight, single jobs wait for a reply and are merged.
+DELAYED_MS = 100  # A long poll that is sent later than this asks only for the rest of its wait.
 WAITING_CHECK_MS = 1_000  # how often to check for expired requests while connecting
 
 
@@ -107,6 +110,8 @@ class Session:
         self._hello = dict(hello)
         self._retry_for_ms = retry_for_ms
         self._window = Window()
+        self.transfers = Transfers()
+        self._asks_progress = True  # False for a node before 0.7.0, which refuses a hello that asks for notices.
         self.outstanding = self._window.outstanding  # requests that were sent and have no reply, by sequence number
         self._retry_ms = now_ms
         self._deadline_ms = 0  # the deadline for connecting or for the reply to `hello`
@@ -196,10 +201,16 @@ class Session:
         if self.state is State.CONNECTING:
             self._send_hello(now_ms)
 
+    def note_movement(self, since_ms: int, now_ms: int) -> None:
+        """Handle the news that data has crossed the connection in bulk at some time after `since_ms`."""
+        self._failure_detector.note_movement(since_ms)
+        self.transfers.note_movement(since_ms, now_ms)
+
     def disconnected(self, now_ms: int, why: str) -> None:
         """Handle a connection that was lost or could not be made."""
         if self.state not in (State.DISCONNECTED, State.CLOSED):
             self._why = why
+            self._note_break(now_ms)
             self._drop(now_ms)
 
     def rejected(self, error: Unauthenticated | LimitReached, now_ms: int) -> None:
@@ -226,6 +237,9 @@ class Session:
         """Handle a message from the node. Raises ProtocolError if it is malformed; the caller must then disconnect."""
         sequence, status, body, payload = wire.parse_reply(frames)
         request = self.outstanding.get(sequence)
+        if status == wire.PROGRESS:
+            self._note_progress(request, body, now_ms)
+            return
         if request is None:
             self._failure_detector.received(now_ms)
             if sequence == 0 and self.state is State.GREETING:
@@ -234,6 +248,7 @@ class Session:
                 self.revision = int(body.get("revision", self.revision))
                 self._learn(body, now_ms)
             return  # the message answers no outstanding request: it is a reply to `hello` or a ping, or a duplicate
+        self.transfers.answered_ms, self.transfers.answered_asked_ms = now_ms, request.asked_ms
         if status == "ok":
             self._failure_detector.answered(now_ms)
             if self._node_selection.failing_ms is not None:
@@ -294,8 +309,12 @@ class Session:
         self.link += 1
         self.endpoint = self._node_selection.take(now_ms)
         self.sends.clear()
-        self.state = State.CONNECTING
+        self.state, self._asks_progress = State.CONNECTING, True
         self._deadline_ms = now_ms + self._failure_detector.handshake_ms(now_ms - self._lost_ms)
+
+    def _note_break(self, now_ms: int) -> None:
+        if self.state is READY:
+            self.transfers.note_break(self.endpoint, self.outstanding.values(), now_ms)
 
     def _drop(self, now_ms: int, silent: bool = False) -> None:
         was_ready = self.state is State.READY
@@ -318,11 +337,14 @@ class Session:
         self.state = State.GREETING
         self._deadline_ms = now_ms + self._failure_detector.connect_ms(now_ms - self._lost_ms)
         args = self._hello if self.id is None else {**self._hello, "session": self.id}
-        self.sends.append(wire.request("hello", 0, args))
+        self.sends.append(wire.request("hello", 0, {**args, "progress": True} if self._asks_progress else args))
 
     def _hello_answered(self, status: str, body: Mapping[str, Any], now_ms: int) -> None:
         if status == "SessionExpired" and self.id is not None:
             self._expire(None)
+            self._send_hello(now_ms)
+        elif status == "InvalidArgument" and self._asks_progress:
+            self._asks_progress = False
             self._send_hello(now_ms)
         elif status == "ok":
             self._begin(body, now_ms)
@@ -363,8 +385,13 @@ class Session:
         self.state = State.READY
         self._sent_ms = now_ms
         self._unserved = None
+        for request, hopeless in self.transfers.take_hopeless(self.endpoint):
+            if self.outstanding.get(request.sequence) is request and not 0 < request.sequence <= last:
+                self._give_up(request, hopeless)
         for request in self._window.outstanding.values():
             request.sent_ms = now_ms
+            if request.wait_ms and not request.done and self._shorten_wait(request, now_ms):
+                request.frames = wire.request(request.op, request.sequence, request.args, request.payload)
             self.sends.append(request.frames)
         self._send_waiting(now_ms)
 
@@ -391,12 +418,32 @@ class Session:
             request.args = {**request.args, "inline_max": 0}
         if self.revision < INCARNATIONS_REVISION and INCARNATIONS in request.args:
             request.args = {name: value for name, value in request.args.items() if name != INCARNATIONS}
+        if request.wait_ms:
+            self._shorten_wait(request, now_ms)
         try:
             self.sends.append(self._window.send(request, self.link, now_ms))
         except (InvalidArgument, TooLarge) as error:
             self._fail_or_split(request, error, now_ms)
         else:
             self._sent_ms = now_ms
+
+    def _shorten_wait(self, request: Request, now_ms: int) -> bool:
+        """Make a delayed long poll end when it would have ended anyway, and return whether its arguments changed.
+
+        Otherwise its reply would come after its deadline.
+        """
+        if now_ms - request.asked_ms < DELAYED_MS or not request.args.get("wait_ms"):
+            return False
+        request.args = {**request.args, "wait_ms": max(0, request.asked_ms + request.wait_ms - now_ms)}
+        return True
+
+    def _note_progress(self, request: Request | None, notice: Mapping[str, Any], now_ms: int) -> None:
+        """Handle the node's notice about a large reply to this request, or else about a slow commit."""
+        if self.state is READY:
+            self.note_movement(now_ms, now_ms)
+            if request is not None:
+                self.transfers.note_reply(request, int(notice["bytes"]))
+                request.announce(notice)
 
     def _finish(self, request: Request, error: PenstockError) -> None:
         self._window.timed.discard(request)
@@ -474,18 +521,20 @@ class Session:
     def _tick_ready(self, now_ms: int) -> None:
         if now_ms - self._sent_ms >= self.timeout_ms // 3 or now_ms >= self._learn_ms:
             self._probe(now_ms)
-        if now_ms - self._window.expected_since_ms(now_ms, parked=True) > DROPPED_MS:
+        grace_ms = self.transfers.compute_grace(self.outstanding.values())
+        if now_ms > self.transfers.extend(self._window.expected_since_ms(now_ms, parked=True), DROPPED_MS + grace_ms):
             # Drop the connection, because reconnecting sends all outstanding requests again.
             self.disconnected(now_ms, f"{self.endpoint} left a request unanswered")
             return
         # With several nodes, check the primary even during a long poll, so that a frozen primary is noticed early.
         match self._failure_detector.judge(
-            self._window.expected_since_ms(now_ms, parked=self._node_selection.lone), now_ms
+            self._window.expected_since_ms(now_ms, parked=self._node_selection.lone), now_ms, grace_ms
         ):
             case Next.PROBE:
                 self._probe(now_ms)
             case Next.LEAVE:
                 self._why = f"{self.endpoint} has been silent"
+                self._note_break(now_ms)
                 self._drop(now_ms, silent=True)
             case Next.WAIT:
                 pass
@@ -496,7 +545,14 @@ class Session:
         self._learn_ms = max(self._learn_ms, now_ms + LEARN_MS)
 
     def _end_timed(self, now_ms: int) -> None:
-        for request in [r for r in self._window.timed if r.deadline_ms is not None and now_ms >= r.deadline_ms]:
+        late = [r for r in self._window.timed if r.deadline_ms is not None and now_ms >= r.deadline_ms]
+        grace_ms = self.transfers.compute_grace(self.outstanding.values()) if late else 0
+        for request in late:
+            if request.patience_ms and self.state is READY:
+                later_ms = self.transfers.extend(request.asked_ms + request.wait_ms, request.patience_ms + grace_ms)
+                request.deadline_ms = min(later_ms, request.last_ms or NEVER_MS)
+                if request.deadline_ms > now_ms:
+                    continue
             waited_s = (now_ms - request.asked_ms) / 1000
             self._give_up(request, Timeout(f"no answer to {request.op!r} within {waited_s:.3g} s", self._why_not()))
 

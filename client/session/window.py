@@ -193,7 +193,7 @@ class Window:
         With `parked`, the reply to a long-polling request is due only when its wait is over.
         """
         each = self.outstanding.values()
-        return min((r.sent_ms + (r.wait_ms if parked else 0) for r in each), default=now_ms)
+        return min((max(r.sent_ms, r.asked_ms + r.wait_ms if parked else 0) for r in each), default=now_ms)
 
     def unanswered(self) -> list[Request]:
         """Return all unanswered requests: first those that were sent, then those that are waiting to be sent."""

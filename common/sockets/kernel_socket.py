@@ -19,7 +19,30 @@ from collections.abc import Iterator
 from functools import cache
 from typing import NamedTuple
 
+from ..flow import ByteCounts
 from ..system import system
+
+
+def has_counters(endpoint: str) -> bool:
+    """Return whether the kernel counts the bytes of a connection to this endpoint."""
+    return system.HAS_TCP_COUNTERS and endpoint.startswith("tcp://")
+
+
+def count_bytes(fd: int) -> ByteCounts:
+    """Return the counters of a TCP connection, or zeros if it has just been closed.
+
+    Unlike `KernelSocket`, this function keeps no descriptor and no lock, so a process that forks can use it.
+    """
+    try:
+        with socket.fromfd(fd, socket.AF_INET, socket.SOCK_STREAM) as duplicate:
+            return _count_bytes(duplicate)
+    except OSError:
+        return ByteCounts()
+
+
+def _count_bytes(connection: socket.socket) -> ByteCounts:
+    acked, received = system.tcp_counters(connection) or (0, 0)
+    return ByteCounts(received, acked, system.queued_bytes(connection))
 
 
 class KernelSocket(NamedTuple):
@@ -50,6 +73,14 @@ class KernelSocket(NamedTuple):
         """Shut down the connection immediately, after which libzmq closes it. Do nothing if it is already closed."""
         with contextlib.suppress(OSError), self._open() as duplicate:
             duplicate.shutdown(socket.SHUT_RDWR)
+
+    def count_bytes(self) -> ByteCounts:
+        """Return the connection's counters, or zeros if it is closed."""
+        try:
+            with self._open() as duplicate:
+                return _count_bytes(duplicate)
+        except OSError:
+            return ByteCounts()
 
     def received_bytes(self) -> int:
         """Return how many bytes the remote side has sent, or 0 if unknown. Only TCP on Linux provides this count."""

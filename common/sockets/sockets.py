@@ -7,6 +7,7 @@ from dataclasses import dataclass
 import zmq
 
 from .curve import DOMAIN, KeyPair
+from .kernel_socket import has_counters
 
 Socket = zmq.Socket[bytes]
 Context = zmq.Context[Socket]
@@ -45,7 +46,7 @@ class Sockets:
             # While data is unacknowledged, Linux sends no keepalives and retransmits for 15 minutes. Everything sent to
             # a dead or frozen node in that time would pile up in this process.
             (zmq.TCP_MAXRT, SILENT_MAX * self.election_ms),
-            *self._heartbeats(kind),
+            *self._heartbeats(kind, endpoint),
         ):  # fmt: skip
             socket.setsockopt(option, value)
         if self.keys is not None and kind != zmq.REP:  # The REP socket is for ZAP, which stays within this process.
@@ -62,7 +63,7 @@ class Sockets:
             socket.setsockopt(zmq.CURVE_PUBLICKEY, keys.public.encode())
             socket.setsockopt(zmq.CURVE_SERVERKEY, key.encode())
 
-    def _heartbeats(self, kind: int) -> list[tuple[int, int]]:
+    def _heartbeats(self, kind: int, endpoint: str) -> list[tuple[int, int]]:
         # libzmq aborts the process if a heartbeat is due or arrives on a connection that closed while libzmq was not
         # reading it (libzmq issue 3937). It stops reading when a queue is full, and when another connection takes over
         # a ROUTER's routing id. So only DEALER sockets use ZeroMQ heartbeats, and only SUB sockets have a receive
@@ -70,5 +71,7 @@ class Sockets:
         if kind != zmq.DEALER:
             return [(zmq.TCP_KEEPALIVE, 1), (zmq.TCP_KEEPALIVE_IDLE, 1), (zmq.TCP_KEEPALIVE_INTVL, 1),
                     (zmq.TCP_KEEPALIVE_CNT, 2)]  # fmt: skip
-        return [(zmq.HEARTBEAT_IVL, max(self.election_ms // 4, 1)), (zmq.HEARTBEAT_TIMEOUT, self.election_ms),
-                (zmq.HEARTBEAT_TTL, self.election_ms)]  # fmt: skip
+        # libzmq's timeout would cut a frame that is still arriving. Where possible, `Transfers` counts bytes instead.
+        timeout_ms = 0 if has_counters(endpoint) else self.election_ms
+        return [(zmq.HEARTBEAT_IVL, max(self.election_ms // 4, 1)), (zmq.HEARTBEAT_TIMEOUT, timeout_ms),
+                (zmq.HEARTBEAT_TTL, timeout_ms)]  # fmt: skip

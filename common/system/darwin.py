@@ -32,6 +32,7 @@ from ..errors import InvalidArgument
 
 HAS_PRCTL: Final = False
 CAN_PREALLOCATE: Final = False
+HAS_TCP_COUNTERS: Final = False
 # These are mach_continuous_time and mach_absolute_time.
 ELAPSED_CLOCK: Final[int] = getattr(time, "CLOCK_MONOTONIC_RAW", time.CLOCK_MONOTONIC)
 AWAKE_CLOCK: Final[int] = getattr(time, "CLOCK_UPTIME_RAW", ELAPSED_CLOCK)

@@ -25,6 +25,7 @@ assert sys.platform == "linux"  # mypy skips the rest of the file for other plat
 # Whether the kernel can signal a process when its parent exits, and can let a process adopt orphans.
 HAS_PRCTL: Final = True
 CAN_PREALLOCATE: Final = True
+HAS_TCP_COUNTERS: Final = True
 ELAPSED_CLOCK: Final = time.CLOCK_BOOTTIME  # A monotonic clock that also counts while the machine is suspended.
 AWAKE_CLOCK: Final = time.CLOCK_MONOTONIC  # The same clock without that time.
 STACK_SIGNAL: Final = signal.SIGRTMIN + 3  # A pool process that receives this signal dumps its Python stack to a file.

@@ -8,6 +8,7 @@ from typing import Final
 from ..errors import InvalidArgument
 
 HAS_PRCTL: Final = False
+HAS_TCP_COUNTERS: Final = False
 SOCKET_PATH_MAX: Final = 107
 
 

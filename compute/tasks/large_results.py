@@ -8,7 +8,7 @@ import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from ...client.connection.steps import Deadline, Steps, within
+from ...client.connection.steps import Deadline, Patience, Steps, within
 from ...client.large import parts
 from ...client.large.files import Files, files_of
 from ...common.errors import NoQuorum, NotFound, SessionExpired, StorageFull, Timeout
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from ...client.connection.connection import Connection
 
 PAUSE_S: Final = 1.0
-PATIENCE_S: Final = 10.0  # How long a value that could also be sent inline waits for the broker.
+PATIENCE_S: Final = 10.0  # How long a value that could also be sent inline waits for a broker that takes no data.
 DRAIN_S: Final = 10.0  # How long a temporary executor's disk may stay full while no result is being read.
 LOOK_S: Final = 0.02
 
@@ -39,7 +39,7 @@ def store(connection: Connection, job: JobMetadata, buffers: Sequence[Buffer], m
         _wait_for_reader(files, size)
     while True:
         try:
-            deadline = Deadline(PATIENCE_S if may_give_up and files is None else None)
+            deadline = Patience(PATIENCE_S) if may_give_up and files is None else Deadline(None)
             return connection.run(within(deadline, stored(connection, job, buffers, size, files)))
         except (StorageFull, Timeout, NoQuorum, SessionExpired, NotFound) as error:
             if may_give_up and files is None:

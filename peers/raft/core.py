@@ -176,8 +176,18 @@ class Raft(RaftState):
             )
         elif self.role is Role.PRIMARY and (peer := self.peers.get(node)) is not None:
             # The node may come back with another release, so assume the oldest protocol version.
-            peer.heard_ms, peer.protocol = -FOREVER_MS, 1
+            peer.heard_ms, peer.protocol, peer.served_after = -FOREVER_MS, 1, -1
             self.quorum_check_ms = min(self.quorum_check_ms, now_ms + 2 * self.timing.heartbeat_ms)
+
+    def note_arriving(self, node: int, is_fetched: bool, now_ms: int) -> None:
+        """Handle the news that data from `node` is arriving: its broadcasts, or what this node has fetched."""
+        if self.role is Role.REPLICA and node == self.primary:
+            follower.note_arriving(self, is_fetched, now_ms)
+
+    def note_leaving(self, node: int, now_ms: int) -> None:
+        """Handle the news that data for `node` is still on its way, so that it need not be sent again."""
+        if (peer := self.peers.get(node)) is not None:
+            peer.served_ms = max(peer.served_ms, now_ms + self.timing.election_ms // 2)
 
     def change_room(self, has_room: bool) -> None:
         """Record whether the disk has space for more log entries.

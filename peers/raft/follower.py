@@ -18,6 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from ...common.flow import HANDLED_BYTES_PER_MS
 from ..entry import Entry
 from .log import SafetyViolation
 from .messages import AppendEntries, AppendEntriesResponse, FetchEntries, NodeProtocol
@@ -35,6 +36,8 @@ def handle_append(raft: RaftState, append: AppendEntries, now_ms: int) -> None:
             raft.become_replica(raft.term, append.sender, now_ms)
         raft.heard_ms, raft.heard_round = now_ms, append.round
         raft.reset_election_timer(now_ms)
+        if append.entries and not append.fetched:  # The primary is silent while it writes these entries itself.
+            raft.election_due_ms += sum([len(entry.payload) for entry in append.entries]) // HANDLED_BYTES_PER_MS
     elif raft.role is not Role.REPLICA or raft.primary != append.sender:
         return  # A delayed or duplicate message does not prove that its sender is still primary.
     log, entries, prev_index, prev_term = raft.log, append.entries, append.prev_index, append.prev_term
@@ -61,6 +64,21 @@ def handle_append(raft: RaftState, append: AppendEntries, now_ms: int) -> None:
         raft.fetch_ms = 0
         if raft.matched < append.last:
             _request_entries(raft, append.sender, raft.matched, now_ms)
+
+
+def note_arriving(raft: RaftState, is_fetched: bool, now_ms: int) -> None:
+    """Handle the news that data from the primary is arriving, behind which its heartbeats may be waiting.
+
+    This node starts no election, and tells the primary that it is alive, without confirming anything new. It still
+    grants votes, because the data may be the backlog of a primary that hangs.
+    """
+    if is_fetched:
+        raft.fetch_ms = max(raft.fetch_ms, now_ms + raft.timing.election_ms // 2)
+    if now_ms - raft.heard_ms > raft.timing.heartbeat_ms:
+        due_ms = raft.election_due_ms
+        raft.reset_election_timer(now_ms)
+        raft.election_due_ms = max(due_ms, raft.election_due_ms)
+    raft.send(raft.primary, AppendEntriesResponse(raft.term, raft.node, raft.matched, raft.heard_round))
 
 
 def tell_protocol(raft: RaftState, now_ms: int) -> None:

@@ -17,6 +17,7 @@ Three rules are essential:
 
 from __future__ import annotations
 
+from ...common.flow import HANDLED_BYTES_PER_MS, LARGE_BYTES
 from ...protocol.users.audit import Act
 from ..commands import Command, Noop, SetMembers
 from ..entry import Entry, HardState
@@ -92,7 +93,9 @@ def tick(raft: RaftState, now_ms: int) -> None:
         raft.transferee = 0
     if now_ms >= raft.quorum_check_ms:
         raft.quorum_check_ms = now_ms + raft.timing.election_ms
-        answering = [n for n, peer in raft.peers.items() if peer.heard_ms + raft.timing.election_ms > now_ms]
+        # A replica is silent while it writes large entries.
+        patience_ms = raft.timing.election_ms + raft.log.bytes_after(raft.log.commit) // HANDLED_BYTES_PER_MS
+        answering = [n for n, peer in raft.peers.items() if peer.heard_ms + patience_ms > now_ms]
         alive = {*answering, raft.node}
         if sum(1 for voter in raft.members.voters if voter in alive) < quorum.size(raft.members.voters):
             raft.become_replica(raft.term, 0, now_ms)
@@ -136,7 +139,12 @@ def handle_fetch(raft: RaftState, fetch: FetchEntries, bytes_max: int, now_ms: i
     if after < raft.log.floor or (raft.log.term_at(after) or 0) > term:
         raft.snapshot_targets.append(fetch.sender)
         return
+    if peer is not None and after == peer.served_after and now_ms < peer.served_ms:
+        return  # The replica has repeated its request while the reply is still under way.
     entries = tuple(raft.log.entries(after + 1, bytes_max)) if after < raft.log.last else ()
+    if peer is not None and (size := sum(len(entry.payload) for entry in entries)) >= LARGE_BYTES:
+        peer.served_after = after
+        peer.served_ms = now_ms + raft.timing.election_ms // 2 + size // HANDLED_BYTES_PER_MS
     raft.send(fetch.sender, _append_message(raft, after, entries, fetched=True))
 
 

@@ -47,6 +47,9 @@ class PeerProgress:
     heard_ms: int = 0  # When the node's last message arrived.
     round: int = 0  # The number of the latest broadcast that the node has answered.
     protocol: int = 1  # The latest protocol version that the node has announced.
+    # The last large reply to the node had the entries after `served_after`. It may be under way until `served_ms`.
+    served_after: int = -1
+    served_ms: int = 0
 
 
 class RaftState:

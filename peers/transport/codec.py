@@ -5,6 +5,9 @@
 The header is the msgpack list [cluster, sender, disk, kind, [message fields], [entry sizes]], where `disk` is a
 DiskReport. Entries are encoded as on disk, with their checksum. All entries below SMALL bytes share one frame, because
 a separate frame would cost more time than copying the entry.
+
+libzmq encrypts a whole frame before it sends any of it, and serves no other connection meanwhile. So from protocol 7
+on, frames are cut into pieces of FRAME_BYTES. Such a message starts with "PP3", which older nodes report as foreign.
 """
 
 from __future__ import annotations
@@ -42,7 +45,9 @@ from .messages import (
 )
 
 MAGIC = b"PP2"
+MAGIC_OF_CUT = b"PP3"
 SMALL = 4096
+FRAME_BYTES = 256 << 10
 NUMBER_MAX = 2**63 - 1
 # The largest header in bytes, enough to list the sizes of 200,000 log entries. A larger header could take seconds to
 # decode.
@@ -129,6 +134,32 @@ def encode_message(message: AnyMessage, cluster: str, disk: DiskReport, encode: 
     elif shape.payload is not None:
         tail = [fields.pop(shape.payload)]
     return [MAGIC, msgpack.packb((cluster, message.sender, disk, code, fields, sizes)), *tail]
+
+
+def cut_frames(frames: list[bytes]) -> list[bytes]:
+    """Cut a message's large frames into pieces, without copying them. An empty frame follows the pieces of each."""
+    if all(len(frame) <= FRAME_BYTES for frame in frames[2:]):
+        return frames
+    pieces: list[Any] = [MAGIC_OF_CUT, frames[1]]
+    for frame in frames[2:]:
+        view = memoryview(frame)
+        pieces += [view[at : at + FRAME_BYTES] for at in range(0, len(view), FRAME_BYTES)]
+        pieces.append(b"")
+    return pieces
+
+
+def join_frames(pieces: list[bytes]) -> list[bytes]:
+    """Undo `cut_frames`. Raises BadFrames if the last frame is incomplete."""
+    if not pieces or pieces[0] != MAGIC_OF_CUT:
+        return pieces
+    frames, start = [MAGIC, *pieces[1:2]], 2
+    for end in range(2, len(pieces)):
+        if not pieces[end]:
+            frames.append(b"".join(pieces[start:end]))
+            start = end + 1
+    if start != len(pieces):
+        raise BadFrames("the pieces of a frame have no end")
+    return frames
 
 
 def read_header(frames: Sequence[bytes]) -> Header:

@@ -23,10 +23,13 @@ class IncomingConnections:
     def __init__(self) -> None:
         self._connections: dict[int, tuple[int, KernelSocket]] = {}  # Maps a file descriptor to (node, connection).
 
-    def note(self, frame: zmq.Frame, node: int) -> None:
-        """Record that the connection on which `frame` arrived belongs to `node`."""
-        if (connection := connection_of(frame)) is not None:
-            self._connections[connection.fd] = node, connection
+    def note(self, frame: zmq.Frame, node: int) -> KernelSocket | None:
+        """Record that the connection on which `frame` arrived belongs to `node`. Return the connection if it is new."""
+        connection = connection_of(frame)
+        if connection is None or self._connections.get(connection.fd) == (node, connection):
+            return None
+        self._connections[connection.fd] = node, connection
+        return connection
 
     @staticmethod
     def end(frame: zmq.Frame) -> None:

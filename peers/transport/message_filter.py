@@ -12,7 +12,7 @@ import logging
 from collections import Counter
 
 from ..raft.messages import AppendEntries
-from .codec import AnyMessage, BadFrames, ForeignFrames, Header, decode_message, read_header
+from .codec import AnyMessage, BadFrames, ForeignFrames, Header, decode_message, join_frames, read_header
 from .entry_cache import EntryCache
 from .node_identity import NodeIdentities
 
@@ -62,6 +62,7 @@ class MessageFilter:
         remembered.
         """
         try:
+            frames = join_frames(frames)
             header = read_header(frames)
             reason = self._reason_to_drop(header, sender, is_proven)
             if reason:

@@ -16,6 +16,9 @@ Raft, snapshots and repair all request what they lack again. Incoming messages m
 `lost` reports broken connections, so that Raft can start an election without waiting for the election timeout. libzmq's
 socket monitor detects them, and also reports failed handshakes (see refusals.py). After some handshake failures libzmq
 never reconnects, so this module creates a new connection.
+
+`transfers` follows the kernel's counters. It reports the connections on which large messages are under way (`moving`),
+and finds the peers that no longer answer ZeroMQ's pings.
 """
 
 from __future__ import annotations
@@ -29,10 +32,11 @@ import zmq
 
 from ...common.errors import InvalidArgument
 from ...common.sockets.curve import KeyPair, ZapAuthenticator
+from ...common.sockets.kernel_socket import KernelSocket, has_counters
 from ...common.sockets.listening import as_asked, bind
 from ...common.sockets.monitor import socket_event
 from ...common.sockets.sockets import Context, Socket, Sockets
-from .codec import AnyMessage, PeerMessage, encode_message
+from .codec import AnyMessage, PeerMessage, cut_frames, encode_message
 from .entry_cache import EntryCache
 from .handshake_guard import HandshakeGuard
 from .incoming import IncomingConnections
@@ -42,6 +46,7 @@ from .named_hosts import NamedHosts
 from .node_identity import NodeIdentities, Objection
 from .refusals import AUTH, FAILURES, PROTOCOL, Refusals
 from .subscribers import Subscribers
+from .transfers import Transfers, Way
 
 # The maximum number of broadcasts queued for one peer. Further broadcasts are dropped, and the peer fetches the entries
 # later.
@@ -62,6 +67,7 @@ POLLIN = int(zmq.POLLIN)
 NOT_CONNECTED = int(zmq.EHOSTUNREACH)  # Only a ROUTER reports this. A DEALER reports EAGAIN.
 CANNOT_SEND = int(zmq.EAGAIN), NOT_CONNECTED
 CONNECTED, DISCONNECTED = int(zmq.EVENT_HANDSHAKE_SUCCEEDED), int(zmq.EVENT_DISCONNECTED)
+OPENED = int(zmq.EVENT_CONNECTED)  # This event comes before the handshake, and has the file descriptor.
 GIVEN_UP = AUTH, PROTOCOL  # libzmq never reconnects after these events, even if the other node gets fixed.
 
 
@@ -112,6 +118,11 @@ class PeerTransport:
         # Whether the last `receive` read all waiting messages. If not, a peer that seems silent may have unread
         # messages.
         self.drained = True
+        self.cuts_frames = False  # Whether all nodes can read frames that are cut into pieces.
+        self.transfers = Transfers(election_ms)
+        self.moving: list[tuple[int, Way]] = []  # The connections on which the last `receive` saw data move in bulk.
+        self._now_ms = 0
+        self._dialled: dict[int, KernelSocket] = {}  # The connection of each peer's DEALER.
         self.addresses = {peer: address for peer, address in peers.items() if peer != node}
         context.set(zmq.IO_THREADS, THREADS)  # This must be set before the context's first socket is created.
         self._sockets = Sockets(context, election_ms, frame_max, keys)
@@ -182,7 +193,10 @@ class PeerTransport:
         dealer.setsockopt(zmq.IMMEDIATE, 1)  # Queue nothing for a disconnected peer, because it would be stale.
         sub = self._sockets.open(zmq.SUB, BROADCASTS_MAX, address.publish, address.key, thread)
         sub.setsockopt(zmq.SUBSCRIBE, b"")
-        monitors = dealer.get_monitor_socket(CONNECTED | DISCONNECTED | FAILURES), sub.get_monitor_socket(FAILURES)
+        monitors = (
+            dealer.get_monitor_socket(OPENED | CONNECTED | DISCONNECTED | FAILURES),
+            sub.get_monitor_socket(OPENED | FAILURES),
+        )
         self._peers[node] = _Peer(dealer, sub, monitors, thread)
         for socket, endpoint in ((sub, address.publish), (dealer, address.listen)):
             place = self._hosts.place_of(endpoint, address.listen)
@@ -205,6 +219,8 @@ class PeerTransport:
         """Close any outgoing connections to a node. Its incoming connections stay open."""
         self._connected.discard(node)
         self._given_up.pop(node, None)
+        self._dialled.pop(node, None)
+        self.transfers.forget(node, Way.BROADCASTS, Way.FROM_PEER)
         self.addresses.pop(node, None)
         if self._authenticator is not None:
             self._authenticator.revoke(node, is_removed=False)
@@ -231,6 +247,7 @@ class PeerTransport:
         self.identities.removed.add(node)
         self.refusals.connected(node)
         self._incoming.cut(node)
+        self.transfers.forget(node, Way.TO_PEER)
 
     def connected(self) -> set[int]:
         """Return the peers that were connected at the last `receive`."""
@@ -281,7 +298,8 @@ class PeerTransport:
 
     def _frames(self, message: AnyMessage) -> list[bytes]:
         assert message.sender == self.node, message
-        return encode_message(message, self.cluster, self.identities.own, self.entry_cache)
+        frames = encode_message(message, self.cluster, self.identities.own, self.entry_cache)
+        return cut_frames(frames) if self.cuts_frames and len(frames) > 2 else frames
 
     def _send(self, socket: Socket, frames: list[bytes]) -> bool:
         """Send frames, or drop them if the queue is full. Return False if the receiver is not connected."""
@@ -305,7 +323,7 @@ class PeerTransport:
         for source in self._sources:
             poller.register(source, POLLIN)
 
-    def receive(self, messages_max: int = MESSAGES_MAX, bytes_max: int = BYTES_MAX) -> list[PeerMessage]:
+    def receive(self, now_ms: int, messages_max: int = MESSAGES_MAX, bytes_max: int = BYTES_MAX) -> list[PeerMessage]:
         """Return the messages that have arrived and passed the filter, without blocking.
 
         Peers are read in turn, up to about `messages_max` messages or `bytes_max` bytes. If that limit is reached,
@@ -314,6 +332,9 @@ class PeerTransport:
         received: list[PeerMessage] = []
         if self._guard.fault is not None:
             raise self._guard.fault
+        self._now_ms, self.moving = now_ms, []
+        if now_ms >= self.transfers.due_ms:
+            self._look_at_transfers()
         if self._given_up:
             self._connect_anew()
         if len(self._connected) < len(self.addresses):
@@ -335,6 +356,21 @@ class PeerTransport:
         else:
             self.drained = True
         return received
+
+    def _look_at_transfers(self) -> None:
+        self.moving = self.transfers.look(self._now_ms)
+        for node, way in self.moving:
+            if way is not Way.TO_PEER:
+                self._unanswered.pop(node, None)
+        for node in self.transfers.take_silent():
+            if node in self._dialled:
+                self._dialled[node].shut()
+
+    def _follow(self, node: int, way: Way, connection: KernelSocket | None) -> None:
+        if connection is not None:
+            self.transfers.watch(node, way, connection.count_bytes, self._now_ms)
+            if way is Way.FROM_PEER:
+                self._dialled[node] = connection
 
     def _watch(self, source: Socket, read: Callable[[Socket], PeerMessage | None]) -> None:
         self._sources[source] = read
@@ -373,7 +409,7 @@ class PeerTransport:
 
     def _read_dealer(self, dealer: Socket, node: int) -> PeerMessage | None:
         self._unanswered.pop(node, None)
-        return self._accept(self._read(dealer), node, is_proven=True)
+        return self.transfers.screen(self._accept(self._read(dealer), node, is_proven=True), self._now_ms)
 
     def _ask_silent_peers(self) -> None:
         """Ask silent peers for a reply, and reconnect to a peer that keeps failing to answer.
@@ -403,7 +439,9 @@ class PeerTransport:
         sender = 0 if key_owner == 0 else self.filter.sender(first.bytes, key_owner)
         if not sender:
             return None
-        self._incoming.note(first, sender)
+        connection = self._incoming.note(first, sender)
+        if has_counters(self.address.listen) and (key_owner or sender in self._peers):
+            self._follow(sender, Way.TO_PEER, connection)
         return self._accept(frames, sender, is_proven=key_owner is not None)
 
     def _read_subscription(self, pub: Socket) -> None:
@@ -452,7 +490,11 @@ class PeerTransport:
     def _read_monitor(self, monitor: Socket, node: int) -> None:
         news = socket_event(self._read(monitor))
         event = news.event
-        if event == CONNECTED:
+        if event == OPENED:
+            if has_counters(self.addresses[node].listen):
+                way = Way.FROM_PEER if monitor is self._peers[node].monitors[0] else Way.BROADCASTS
+                self._follow(node, way, KernelSocket.of(news.value))
+        elif event == CONNECTED:
             self._connected.add(node)
             self.refusals.connected(node)
             self.identities.greet(node, answer=True)

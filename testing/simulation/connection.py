@@ -20,6 +20,7 @@ from ...client.connection.connection import Connection
 from ...client.connection.socket import NodeSocket
 from ...client.session.request import Request
 from ...common.errors import Closed, LimitReached, Unauthenticated
+from ...common.flow import ByteCounts
 from ...common.sockets.shared_context import ContextShare
 from ...protocol.operations import OPERATIONS
 from .event_loop import EventLoop
@@ -73,6 +74,9 @@ class SimulatedSocket:
 
     def event(self) -> str | None:
         return self._events.popleft() if self._events else None
+
+    def count_bytes(self) -> ByteCounts:
+        return ByteCounts()  # Messages arrive whole.
 
     def break_off(self) -> None:
         """Break the connection, and drop the replies that are in flight."""

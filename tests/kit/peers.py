@@ -44,7 +44,7 @@ class Node:
         self.probed: set[int] = set()
 
     def turn(self) -> None:
-        for message in self.transport.receive():
+        for message in self.transport.receive(time.monotonic_ns() // 1_000_000):
             if message.term:
                 self.received.append(message)
             else:

@@ -15,6 +15,7 @@ from kit.peers import ANY, LIMIT_S, Make, Node, has_published, join, report, unt
 
 from penstock.common.errors import InvalidArgument
 from penstock.common.sockets.listening import CannotListen
+from penstock.common.system import system
 from penstock.peers.commands import AppendMessages
 from penstock.peers.entry import Entry
 from penstock.peers.raft.messages import (
@@ -50,7 +51,7 @@ poller = zmq.Poller()
 transport.register(poller)
 while True:
     poller.poll()
-    transport.send([(1, StaleTerm(message.term + 1, 2)) for message in transport.receive()])
+    transport.send([(1, StaleTerm(message.term + 1, 2)) for message in transport.receive(0)])
 """
 
 
@@ -172,13 +173,13 @@ def test_receive_is_bounded_and_reports_whether_messages_are_left(pair: tuple[No
     bounded: list[PeerMessage] = []
 
     def came_one_by_one() -> bool:
-        some = two.transport.receive(messages_max=1)
+        some = two.transport.receive(0, messages_max=1)
         assert not (some and two.transport.drained)
         bounded.extend(message for message in some if message.term)
         return len(bounded) == 3
 
     until(came_one_by_one)
-    until(lambda: not two.transport.receive() and two.transport.drained)
+    until(lambda: not two.transport.receive(0) and two.transport.drained)
 
 
 # -- rule 19: false senders ------------------------------------------------------------------------------------------
@@ -481,7 +482,7 @@ def test_rule_20_every_socket_has_its_limits(monkeypatch: pytest.MonkeyPatch, ma
         assert socket.getsockopt(zmq.HANDSHAKE_IVL) == socket.getsockopt(zmq.CONNECT_TIMEOUT) == 1000
     dealer = kinds.pop(zmq.DEALER)
     assert dealer.getsockopt(zmq.HEARTBEAT_IVL) == 250
-    assert dealer.getsockopt(zmq.HEARTBEAT_TIMEOUT) == 1000
+    assert dealer.getsockopt(zmq.HEARTBEAT_TIMEOUT) == (0 if system.HAS_TCP_COUNTERS else 1000)
     for socket in kinds.values():
         assert socket.getsockopt(zmq.HEARTBEAT_IVL) == 0
         assert socket.getsockopt(zmq.TCP_KEEPALIVE) == 1

@@ -59,6 +59,7 @@ class Client:
         self.channel: Channel | None = None
         self.is_alive = True
         self.under_way = 0  # requests of ours
+        self.said_bytes = 0
         self._link = 0
         self._links = 0
         self._alarm_ms = -1
@@ -145,6 +146,7 @@ class Client:
         sends, session.sends[:] = list(session.sends), []
         if self.channel is not None:
             for frames in sends:
+                self.said_bytes += len(frames[-1])
                 world.say(self.channel, frames)
 
     def _wake_at(self, at_ms: int) -> None:

@@ -25,6 +25,7 @@ from penstock.peers.raft.messages import Members
 from penstock.peers.transport.messages import DiskReport, IdentityMessage
 from penstock.peers.transport.node_identity import NodeIdentities
 from penstock.peers.transport.refusals import Refusals
+from penstock.peers.transport.transfers import Transfers, Way
 from penstock.peers.transport.transport import PeerAddress
 
 from .disk import Disk
@@ -51,7 +52,7 @@ def address_of(node: int) -> Address:
 class Wires:
     """The channels to other nodes, as `PeerTransport` offers them."""
 
-    def __init__(self, config: Config, disk: Disk, process: int, opened: int) -> None:
+    def __init__(self, config: Config, disk: Disk, process: int, opened: int, election_ms: int) -> None:
         report = DiskReport(config.node, process, opened, disk.write_number, disk.room)
         self.identities = NodeIdentities(config.node, report, disk.disks, disk.reports)
         self.addresses = {n: PeerAddress(a.listen, a.publish) for n, a in config.peers.items() if n != config.node}
@@ -66,13 +67,17 @@ class Wires:
         self.messages: list[tuple[int, Any]] = []
         self.drained = True
         self.received_bytes = 0
+        self.transfers = Transfers(election_ms)
+        self.followed: set[tuple[int, Way]] = set()
+        self.moving: list[tuple[int, Way]] = []
 
     @property
     def known(self) -> Set[int]:
         """To whom this node has a connection of its own."""
         return self.addresses.keys()
 
-    def receive(self) -> list[Any]:
+    def receive(self, now_ms: int) -> list[Any]:
+        self.moving = self.transfers.look(now_ms)
         arrived, self.received = self.received, []
         received: list[Any] = []
         for message, report in arrived:
@@ -138,7 +143,7 @@ class Machine:
         around = Surroundings(about, config.peers)
         self.raft = raft
         self.node = Node(start.state_machine, raft, disk, random, config.limits, around, now_ms)
-        self.wires = Wires(config, disk, 1 + random.getrandbits(62), opened)
+        self.wires = Wires(config, disk, 1 + random.getrandbits(62), opened, timing.election_ms)
         wires: Any = self.wires
         store: Any = disk
         self.peer_io = PeerIo(self.node, store, wires, wires, timing.heartbeat_ms, (), now_ms)

@@ -19,6 +19,7 @@ from penstock.broker.storage import damaged_entries
 from penstock.broker.tables import changes, table
 from penstock.peers.raft import core
 
+from . import slow_links
 from .checks import Broken
 from .consumers import Sender
 from .disk import File
@@ -120,6 +121,8 @@ def _play(world: World, feature: str) -> int:
         nemesis.pace_ms = max(nemesis.pace_ms, 400)  # Batches must get far enough to leave survivors.
         nemesis.rot_thinned()
     world.populate(WORKLOADS, tuple(features))
+    if world.seed % 5 == 4:
+        slow_links.slow_down_storm(world)
     nemesis.begin()
     world.run_until(LONG_LOG_MS)
     _shorten_log(world)
@@ -137,6 +140,7 @@ def _play(world: World, feature: str) -> int:
     _judge(world)
     _judge_features(world)
     _stay_calm(world)
+    slow_links.check_calm(world)
     return recovery_ms
 
 

@@ -219,3 +219,20 @@ def _(right, raft, now_ms):
 @plant("the target of a transfer need not have all entries", 8, f"{PRIMARY}.try_transfer")
 def _(right, raft):
     raft.transfer_is_ready = raft.transferee in raft.peers
+
+
+@plant("a message that is still arriving counts as silence", 41, "penstock.peers.transport.transfers.Transfers.look")
+def _(right, transfers, now_ms):
+    transfers.due_ms = FOREVER_MS
+    return []
+
+
+@plant("clients are not told about a slow commit", 41, "penstock.broker.node.slow_commits.SlowCommits.make_notices")
+def _(right, slow_commits, listeners, now_ms):
+    return []
+
+
+@plant("arriving bytes confirm the primary's entries", 41, "penstock.peers.raft.follower.note_arriving")
+def _(right, raft, is_fetched, now_ms):
+    with patch.object(raft, "matched", raft.matched + 1):
+        right(raft, is_fetched, now_ms)

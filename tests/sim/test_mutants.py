@@ -38,6 +38,9 @@ FOUND_SOON = (
     "thinning does not count the references",
     "later jobs overtake a merged request",
     "the ids of merged jobs are permuted",
+    "clients are not told about a slow commit",
+    "a message that is still arriving counts as silence",
+    "arriving bytes confirm the primary's entries",
 )
 
 

@@ -16,6 +16,7 @@ from penstock.peers.entry import CorruptEntry
 from penstock.peers.raft.core import Timing
 from penstock.peers.raft.messages import RaftMessage
 from penstock.peers.transport.messages import DiskReport
+from penstock.peers.transport.transfers import Way
 
 from .checks import Broken, Checks
 from .clients import Channel, Client
@@ -23,7 +24,7 @@ from .disk import Disk
 from .host import Host
 from .ledger import Ledger
 from .machine import Config, Machine, address_of
-from .network import Network
+from .network import Network, Pipe
 from .operators import Operators
 from .tally import Tally
 from .timeline import Timeline
@@ -215,15 +216,28 @@ class World(Timeline):
                 self.send(host, other, message, broadcast=True)
 
     def send(self, host: Host, other: Host, message: Any, broadcast: bool) -> None:
-        arrivals = self.network.arrivals(host.node, other.node, broadcast, self.now_ms)
+        arrivals = self.network.arrivals(host.node, other.node, broadcast, self.now_ms, message)
         self.note(host.node, "sends" if arrivals else "sends (lost)", (f"to {other.node}", message))
         assert host.machine is not None
         for at_ms in arrivals:
-            self.at(at_ms, self._arrive, host.node, other, message, host.machine.wires.identities.own)
+            self.at(at_ms, self._arrive, host.node, other, message, host.machine.wires.identities.own, broadcast)
+        if self.network.rates and (pipe := self.network.pipes.get((host.node, other.node, broadcast))):
+            self._follow(other, host.node, Way.BROADCASTS if broadcast else Way.FROM_PEER, pipe)
+            if not broadcast:
+                self._follow(host, other.node, Way.TO_PEER, pipe)
 
-    def _arrive(self, source: int, host: Host, message: Any, disk: DiskReport) -> None:
+    def _follow(self, host: Host, node: int, way: Way, pipe: Pipe) -> None:
+        """Let a node read the counters of a connection with a limit."""
+        if host.machine is not None and (node, way) not in (wires := host.machine.wires).followed:
+            wires.followed.add((node, way))
+            wires.transfers.watch(node, way, lambda: pipe.count_bytes(self.now_ms), self.now_ms + host.offset_ms)
+            self.turns.call(host)
+
+    def _arrive(self, source: int, host: Host, message: Any, disk: DiskReport, broadcast: bool) -> None:
         if host.machine is None:
             return
+        if not broadcast:
+            message = host.machine.wires.transfers.screen(message, self.now_ms + host.offset_ms)
         self.note(host.node, "receives", (f"of {source}", message))
         host.machine.wires.received.append((message, disk))
         if host.primary is not None and getattr(message, "term", 0) > host.machine.raft.term:

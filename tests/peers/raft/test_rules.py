@@ -5,6 +5,7 @@ from random import Random
 import pytest
 from kit.peers import report
 
+from penstock.common.flow import ByteCounts
 from penstock.peers.commands import Noop, SetMembers
 from penstock.peers.entry import Entry, HardState
 from penstock.peers.node_address import Address
@@ -24,6 +25,7 @@ from penstock.peers.raft.messages import (
 )
 from penstock.peers.transport.messages import IdentityMessage
 from penstock.peers.transport.node_identity import IdentityConflict, NodeIdentities
+from penstock.peers.transport.transfers import Transfers, Way
 
 THREE = Members((1, 2, 3))
 
@@ -462,3 +464,32 @@ def test_rule_37_a_primary_counts_what_all_members_know_and_forgets_it_when_they
     assert raft.common_protocol(2) == 2
     raft.disconnected(3, 2000)
     assert raft.common_protocol(2) == 1
+
+
+def test_rule_41_a_heartbeat_reveals_a_gap_only_once_the_broadcasts_have_stopped():
+    transfers, raft, heartbeat = Transfers(1000), replica(), append([], (5, 1))
+    transfers.watch(2, Way.BROADCASTS, lambda: ByteCounts(50_000), 0)
+    transfers.look(100)
+    assert answers(raft, transfers.screen(heartbeat, 150), 150) == [AppendEntriesResponse(1, 1, 0, 1)]
+    assert answers(raft, transfers.screen(heartbeat, 700), 700) == [FetchEntries(1, 1, 0, 0)]
+
+
+def test_rule_41_a_receiving_replica_starts_no_election_confirms_nothing_and_still_votes():
+    raft = replica()
+    confirmed = answers(raft, append([entry(1, 1)], (0, 0)))
+    for now_ms in range(100, 9_000, 100):
+        raft.note_arriving(2, False, now_ms)
+        raft.tick(now_ms)
+        assert [message for _, message in raft.take_ready(now_ms).messages] == confirmed
+    assert answers(raft, RequestVote(2, 3, 1, 1, True, False), 9_000) == [RequestVoteResponse(2, 1, True, True)]
+
+
+def test_rule_41_a_large_reply_is_not_repeated_while_it_is_leaving():
+    raft, fetch = settled(), FetchEntries(1, 2, 1, 1)
+    raft.propose(0, 0, 0, Noop(), bytes(1 << 20))
+    raft.take_ready(2_000)
+    assert len(answers(raft, fetch, 2_000)) == 1
+    for now_ms in range(2_100, 5_000, 100):
+        raft.note_leaving(2, now_ms)
+        assert answers(raft, fetch, now_ms) == []
+    assert len(answers(raft, fetch, 6_000)) == 1

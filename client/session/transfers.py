@@ -1,0 +1,90 @@
+"""Decides how much longer a session waits because large messages are crossing its connection (decision 64).
+
+Three things say that a silent node may only be busy: the kernel's counters, the size of what was sent, and the node's
+own `progress` notices. Where there are no counters, the size alone decides, and each failed attempt prolongs the next.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final
+from weakref import WeakKeyDictionary
+
+from ...common.errors import TooLarge
+from ...common.flow import HANDLED_BYTES_PER_MS, LARGE_BYTES
+from .request import Request
+
+ASSUMED_BYTES_PER_MS: Final = 1_000  # Without counters, a link is first assumed to carry about 10 Mbit/s.
+# The broker closes a connection on which one frame takes this long. So no attempt needs to last longer.
+CROSSING_MS: Final = 29_000
+ATTEMPTS_MAX: Final = 2  # After so many of those attempts, a request fails.
+RECHECK_MS: Final = 500
+
+
+class Transfers:
+    """The large requests and replies of one session. `has_counters` is false if their progress cannot be seen."""
+
+    def __init__(self) -> None:
+        self.has_counters = True
+        self.answered_ms = 0  # When the latest reply arrived.
+        self.answered_asked_ms = 0  # When the request of that reply was made.
+        self._moved_since_ms = self._moved_ms = 0  # Data last moved at some time between these two.
+        self._reply_bytes = WeakKeyDictionary[Request, int]()  # The sizes that the node has announced.
+        self._attempts = WeakKeyDictionary[Request, list[int]]()  # How long each failed attempt lasted.
+        self._broken: tuple[str | None, dict[Request, int]] = None, {}
+
+    def note_movement(self, since_ms: int, now_ms: int) -> None:
+        self._moved_since_ms, self._moved_ms = max(since_ms, self._moved_since_ms), now_ms
+
+    def note_reply(self, request: Request, size: int) -> None:
+        """Record that the node has started to send a large reply."""
+        self._reply_bytes[request] = size
+
+    def compute_grace(self, outstanding: Collection[Request]) -> int:
+        """Return for how many more milliseconds than usual the node may be silent."""
+        size = sum(size for size in map(self._measure, outstanding) if size >= LARGE_BYTES)
+        failed = (sum(times) for request, times in self._attempts.items() if not request.done)
+        failed_ms = min(CROSSING_MS, max(failed, default=0))
+        return size // (HANDLED_BYTES_PER_MS if self.has_counters else ASSUMED_BYTES_PER_MS) + 2 * failed_ms
+
+    def extend(self, due_ms: int, patience_ms: int) -> int:
+        """Return how long to wait for a reply that became due at `due_ms`, and may be `patience_ms` late.
+
+        Traffic counts only while the reply may still be behind it, and not once later requests are answered.
+        """
+        if self.answered_asked_ms > due_ms:
+            return due_ms + patience_ms
+        return max(max(due_ms, self._moved_since_ms) + patience_ms, self._moved_ms + RECHECK_MS)
+
+    def note_break(self, endpoint: str | None, outstanding: Collection[Request], now_ms: int) -> None:
+        """Remember what was under way when a connection was lost or given up."""
+        stuck = [each for each in outstanding if each in self._reply_bytes][:1]
+        stuck = stuck or [each for each in outstanding if self._measure(each) >= LARGE_BYTES][:1]
+        if not stuck and not self.has_counters:  # An older broker does not announce its large replies.
+            stuck = [*outstanding]
+        self._broken = endpoint, {each: now_ms - max(each.sent_ms, self.answered_ms) for each in stuck}
+
+    def take_hopeless(self, endpoint: str | None) -> list[tuple[Request, TooLarge]]:
+        """Count the failed attempts after a reconnect, and return the requests that should not be sent again.
+
+        The link is to blame only if the same node serves the client again.
+        """
+        (before, stuck), self._broken = self._broken, (None, {})
+        hopeless = []
+        for request, lasted_ms in stuck.items() if before == endpoint else ():
+            times = self._attempts.setdefault(request, [])
+            times.append(lasted_ms)
+            size = self._measure(request)
+            if size >= LARGE_BYTES and sum(each >= CROSSING_MS for each in times) >= ATTEMPTS_MAX and not request.done:
+                what = "the reply to" if request in self._reply_bytes else "the request"
+                error = TooLarge(
+                    f"{what} {request.op!r} has {size / 2**20:.1f} MiB, and did not get through the link to {endpoint} "
+                    f"in {len(times)} attempts and {sum(times) // 1000} s",
+                    "one message must cross the link in 30 s: use smaller messages or a faster link, or pass the data "
+                    "as a job's argument, which is sent in parts",
+                )
+                hopeless.append((request, error))
+        return hopeless
+
+    def _measure(self, request: Request) -> int:
+        return self._reply_bytes.get(request) or sum(map(len, request.frames))

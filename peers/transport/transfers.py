@@ -1,0 +1,83 @@
+"""Follows the large transfers between this node and its peers (decision 64). This module does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from enum import Enum
+from typing import Final, TypeVar
+
+from ...common.flow import ByteCounts, Flow
+from ..raft.messages import AppendEntries
+from ..raft.state import FOREVER_MS
+
+LOOKS: Final = 10  # How often the connections are checked in one election timeout.
+
+M = TypeVar("M")
+
+
+class Way(Enum):
+    """One of the three connections over which a node and a peer exchange large messages."""
+
+    BROADCASTS = "the peer's broadcasts"
+    FROM_PEER = "the peer's messages to this node"
+    TO_PEER = "this node's messages to the peer"
+
+
+class Transfers:
+    """The progress of a node's connections. `look` must be called at the time `due_ms`."""
+
+    def __init__(self, election_ms: int) -> None:
+        self.due_ms = FOREVER_MS
+        self._election_ms = election_ms
+        self._flows: dict[tuple[int, Way], tuple[Flow, Callable[[], ByteCounts]]] = {}
+        self._broadcasts_ms: dict[int, int] = {}  # When each peer's broadcasts were last seen to arrive in bulk.
+        # The looks in a row at which nothing came from each peer. Looks are counted instead of time, because a pause of
+        # this process says nothing about the peer.
+        self._quiet: dict[int, int] = {}
+
+    def watch(self, node: int, way: Way, count: Callable[[], ByteCounts], now_ms: int) -> None:
+        """Follow a new connection. `count` returns its counters."""
+        self._flows[node, way] = Flow(now_ms), count
+        self.due_ms = min(self.due_ms, now_ms + self._election_ms // LOOKS)
+        if way is Way.FROM_PEER:
+            self._quiet[node] = 0
+
+    def forget(self, node: int, *ways: Way) -> None:
+        for way in ways:
+            self._flows.pop((node, way), None)
+
+    def look(self, now_ms: int) -> list[tuple[int, Way]]:
+        """Return the connections on which data has moved in bulk since the last look."""
+        if now_ms < self.due_ms:
+            return []
+        self.due_ms = now_ms + self._election_ms // LOOKS if self._flows else FOREVER_MS
+        moving = []
+        for (node, way), (flow, count) in self._flows.items():
+            flow.look(count(), now_ms)
+            if flow.is_leaving if way is Way.TO_PEER else flow.is_arriving:
+                moving.append((node, way))
+            if way is Way.FROM_PEER:
+                self._quiet[node] = self._quiet[node] + 1 if flow.is_quiet else 0
+        for node, way in moving:
+            if way is Way.BROADCASTS:
+                self._broadcasts_ms[node] = now_ms
+                self._quiet[node] = 0  # The broadcasts may crowd out the replies to pings.
+        return moving
+
+    def take_silent(self) -> list[int]:
+        """Return the peers that have not even answered ZeroMQ's pings for an election timeout."""
+        silent = [node for node, looks in self._quiet.items() if looks > LOOKS]
+        self._quiet.update(dict.fromkeys(silent, 0))
+        return silent
+
+    def screen(self, message: M, now_ms: int) -> M | AppendEntries:
+        """Return a message that was sent to this node alone, in the form in which Raft should see it.
+
+        A heartbeat that has overtaken the broadcasts names entries that are still arriving. It must not reveal a gap,
+        or the replica would fetch them too.
+        """
+        if not isinstance(message, AppendEntries) or message.entries or message.fetched:
+            return message
+        if now_ms - self._broadcasts_ms.get(message.sender, -FOREVER_MS) >= self._election_ms // 2:
+            return message
+        return message._replace(prev_index=0, prev_term=0)
