@@ -35,7 +35,7 @@ _MOVED: Final = {
     ("compute.inputs", "capture.inputs"): "commands footprint libraries objects observer origins recorder",
     ("compute.tasks", "capture.code"): "frozen",
     ("compute.tasks", "compute.calls"): (
-        "batched_calls blocks bundles command_output commands functions import_faults listed_values parent_values "
+        "blocks bundles command_output commands functions import_faults listed_values parent_values "
         "program_state programs recorded_calls reuse_check"
     ),
     ("compute.tasks", "compute.loading"): "import_watch pool_code task_module task_packages",

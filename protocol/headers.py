@@ -136,6 +136,11 @@ def without_suffix(task: T) -> T:
     return cast(T, task.partition("+")[0]) if isinstance(task, str) and pool_option(task) else task
 
 
+def is_recorded(headers: Mapping[str, Any] | None) -> bool:
+    """Return whether a pool records the inputs of a job, because its result may be reused."""
+    return headers is not None and type(headers.get(RECORDED)) is str
+
+
 def of_users(headers: Mapping[str, Any]) -> dict[str, Any]:
     """Return the headers that the user has set, omitting Penstock's own headers."""
     return {

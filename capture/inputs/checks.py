@@ -34,6 +34,7 @@ class Viewpoint(NamedTuple):
     setup: str = ""
     unwatched: Callable[[str], object] = str
     overridden: Collection[str] = ()  # the variables that the program has changed since it started its pool
+    is_mpi_batch: bool = False  # whether the function is an MPI batch task of a pool
 
 
 class Verdict(NamedTuple):

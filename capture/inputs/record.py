@@ -38,6 +38,7 @@ HIDING: Final = f"{UNWATCHED}the reads of "  # Such code may read files unseen, 
 APPENDED: Final = "the end of "  # The name of a file to which the call has appended follows this prefix.
 FROM_SETUP: Final = "of `setup`, "  # The name of a variable follows, which the program may override.
 DRAWN: Final = "the random numbers of "  # A package and a constant of `state.seeds` follow this prefix.
+ALL_RANKS: Final = "the inputs of all ranks"  # Up to 0.6.0, the record of an MPI batch had those of one rank.
 WARNED: Final = "the warning that "  # A worker's warning follows this prefix, so that it is repeated on reuse.
 JOB_SIZE: Final = "the size of the batch job"  # This VARIABLE marks a call that asks for it, itself or through mpiexec.
 JOB_SIZE_WARNING: Final = (

@@ -14,6 +14,7 @@ from weakref import WeakValueDictionary
 
 from ...capture.fingerprint import Digests, Parts, digest_of_parts
 from ...capture.inputs.checks import InputCheck, Viewpoint, setup_warning
+from ...capture.inputs.record import ALL_RANKS, Record
 from ...common.errors import AlreadyExists, InvalidArgument, LimitReached, NotFound, PermissionDenied, TooLarge
 from ...common.units import duration_text
 from ...common.warnings import warn
@@ -39,6 +40,10 @@ log = logging.getLogger("penstock")
 _NO_TABLE: Final = (NotFound, PermissionDenied, LimitReached, TooLarge, InvalidArgument)
 OPTIONS: Final = "the headers, key or ranks"
 VERSION: Final = "the version"
+ONE_RANK: Final = (
+    "results of {} from a pool of Penstock 0.6.0 or older are reused. It recorded only the files that a job's own rank "
+    "read. If a file has changed that another rank reads, upgrade the pool and pass reuse=False once"
+)
 CACHED_MAX: Final = 1_000
 SKEW_MS: Final = 1_000  # the tolerance for due times, because the broker has another clock
 
@@ -60,6 +65,7 @@ class Wanted:
     offset: Any = None  # the offset of the call's job, once it has one
     has_saved: bool = False  # true if an earlier job has left saved values, with which a study can continue
     has_record: bool = False  # whether the earlier job has a record of its inputs
+    has_all_ranks: bool = False  # whether that record is known to have the inputs of all ranks of an MPI batch
     earlier: str = ""  # the id that Penstock 0.4.0 gave the call
     first: Wanted | None = None  # an equal call in the same request, whose job this call joins
     outdated: int | None = None  # the offset of an earlier job whose inputs have changed
@@ -166,6 +172,7 @@ class StoredResults:
         check, done = InputCheck(self.viewpoint, self._warn_once, {}), list[Wanted]()
         for call, offset in found:
             call.has_record = offset in records
+            call.has_all_ranks = self.viewpoint.is_mpi_batch and call.has_record and _has_all_ranks(records[offset])
             if marks.get(offset) is False:
                 call.state, call.offset = Stored.DONE, offset
             if offset in records and call.has_saved:
@@ -205,6 +212,8 @@ class StoredResults:
             recorded = {*body["inputs"]} if "inputs" in body else {*saved, *(it[1] for it in found if it[2] == "done")}
             if recorded:
                 yield from self._check_saved_inputs([(call, offset) for call, offset, _ in found if offset in recorded])
+            if self.viewpoint.is_mpi_batch and any(it.state == Stored.DONE and not it.has_all_ranks for it in some):
+                self._warn_once(ONE_RANK.format(self.viewpoint.name))
             accept_reused(self.queue, (call.offset for call in some if call.state == Stored.DONE))
             blocked = [call for call in some if call.state in (UNFIT, Stored.FAILED)]
             spares = [Wanted(job_id(b"", call.id.encode()), call.batch, call.index) for call in blocked]
@@ -266,6 +275,10 @@ class StoredResults:
         changed = {part for part in now.keys() | before.keys() if now.get(part) != before.get(part)}
         # A changed module already explains the changes of its functions and constants.
         return sorted(part for part in changed if f"the module {part.rpartition(' in ')[2]}" not in changed)
+
+
+def _has_all_ranks(record: bytes) -> bool:
+    return any(name == ALL_RANKS for _, name, _ in Record.unpack(record).inputs)
 
 
 def _is_news(call: Wanted, offset: int | None) -> bool:

@@ -73,7 +73,8 @@ def identify(
     prefix, tally.changed = yield from stored.prepare(name, parts, spec.reuse.age_ms)
     earlier = b"" if spec.inputs else stored.earlier_prefix(parts)
     headers = {REUSE: check_of(fingerprint), RECORDED: record_key(prefix, spec.source._version)}
-    stored.viewpoint = Viewpoint(name, os.getcwd(), unwatched=tally.unwatched.add)
+    is_mpi_batch = bool(spec.source.batch and spec.source.collective)
+    stored.viewpoint = Viewpoint(name, os.getcwd(), unwatched=tally.unwatched.add, is_mpi_batch=is_mpi_batch)
     prefix += yield from origins(spec.queue, spec.inputs)
     return spec.with_headers(headers), [ids_of(prefix, earlier, each) for each in digests], ""
 

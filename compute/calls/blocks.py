@@ -16,6 +16,7 @@ from ..tasks import forks
 from ..tasks.current_job import running_call
 from ..tasks.ending import Killed
 from ..tasks.retry_later import RetryLater
+from .results import Encoder
 
 NUMBERS: Final = frozenset({type(None), bool, int, float})
 BYTES_MAX: Final = 64 << 20  # A block ends once its results have this size, so that they need not all fit into memory.
@@ -28,13 +29,11 @@ def run_block(
     items: Iterable[Any],
     function: Callable[..., Any] | None,
     load: Callable[[Any], Call],
-    pack: Callable[[Any], bytes],
-    note: Callable[[BaseException], object],
+    encoder: Encoder,
 ) -> Outcomes:
     """Run calls until the block ends. The program submits the remaining calls as single jobs.
 
-    An item is a tuple of immutable arguments for `function`, or else something that `load` turns into a call. `pack`
-    serializes a result. `note` may add to an exception before it is packed.
+    An item is a tuple of immutable arguments for `function`, or else something that `load` turns into a call.
     """
     running, generation = running_call(), forks.generation()
     assert running is not None
@@ -49,7 +48,7 @@ def run_block(
                 own, args, kwargs = load(item)
                 value = own(*args, **kwargs)
             if type(value) not in NUMBERS:
-                value, packed[running.call] = None, (data := pack(value))
+                value, packed[running.call] = None, (data := encoder.pack_item(value))
                 size += len(data)
         except BaseException as error:
             if isinstance(error, Killed | JobCancelled) or generation != forks.generation():
@@ -58,7 +57,7 @@ def run_block(
                 if not values or (running._saved and running._saved[0].is_used):
                     raise
                 break
-            note(error)
+            encoder.note(error)
             value, job = None, running.metadata[0]
             errors[running.call] = running.origin.pack_error(error, job, running.headers[TASK])
         values.append(value)

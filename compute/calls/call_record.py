@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import os
-import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from operator import attrgetter
 from typing import Any, Final
@@ -12,6 +11,7 @@ from typing import Any, Final
 from ...capture.code.variables import MISSING
 from ...capture.inputs.origins import task_packages
 from ...capture.inputs.record import (
+    ALL_RANKS,
     DRAWN,
     JOB_SIZE,
     JOB_SIZE_WARNING,
@@ -21,12 +21,10 @@ from ...capture.inputs.record import (
     WARNED,
     Record,
     is_in_batch_job,
-    with_trailer,
 )
 from ...capture.inputs.recorder import Recorder
 from ...common.errors import PenstockError
 from ...protocol.headers import RECORDED
-from ...protocol.large_values import InPieces
 from ...protocol.limits import SAVED_BYTES
 from ...protocol.log_lines import NOTE
 from ..tasks.current_job import Running
@@ -86,33 +84,20 @@ class RecordedCall:
             self._mark([WARNED + text for text in (*process_doubts, *self._running.doubts)])
 
     def _mark(self, names: Sequence[str]) -> None:
-        marks = {(VARIABLE, name): (None, MISSING) for name in names}
-        self._recording.earlier = {**(self._recording.earlier or {}), **marks}
+        if marks := {(VARIABLE, name): (None, MISSING) for name in names}:
+            self._recording.earlier = {**(self._recording.earlier or {}), **marks}
 
-    def finish_pickled(self, result: bytes | InPieces) -> bytes | InPieces:
-        """Return a pickled result with the record appended."""
-        if not (record := self._record()):
-            return result
-        if isinstance(result, InPieces):
-            return InPieces.of_bytes(result.buffers, with_trailer(b"", record))
-        return with_trailer(result, record)
-
-    def finish(self, comm: Any = None) -> bytes:
-        """Return the record to pass to `store`. All ranks of a collective job must call this with their `comm`."""
-        return _fitted(self._record()) if self.share(comm) == 0 else b""
-
-    def share(self, comm: Any) -> int:
-        """Add what the other ranks of `comm` have used, and return this rank's number. `comm` may be None."""
-        if comm is None or sys.modules["mpi4py.MPI"].Is_finalized():
-            return 0
-        own = self._record()
-        for other in {*comm.allgather(own)} - {own, b""}:
+    def share(self, exchange: Callable[[bytes], Iterable[bytes]], is_batch: bool) -> None:
+        """Add what the other ranks have used. `exchange` takes this rank's record, and returns those of all ranks."""
+        own = self.finish()
+        for other in {*exchange(own)} - {own, b""}:
             self._recorder.resume(self._recording, other)
-        return int(comm.Get_rank())
+        self._mark([ALL_RANKS] if is_batch else [])
 
     def store(self, record: bytes) -> None:
         """Save a record with each job of the call."""
-        for job in self._running.jobs() if record else ():
+        record = _fitted(record)
+        for job in self._running.jobs():
             if RECORDED in job._headers:
                 job._saved.keep_inputs(record, is_final=True)
 
@@ -127,7 +112,8 @@ class RecordedCall:
             self._recording.footprint.on_creation = self._renew_saved_record
         return _fitted(self._recorder.record(self._recording, is_final=False))
 
-    def _record(self) -> bytes:
+    def finish(self) -> bytes:
+        """Return the packed record of a call that has returned, or b"" if it has used nothing."""
         self._note_doubts()
         if self._running.is_distrusted:
             self._recording.earlier = {**(self._recording.earlier or {}), (READ, "a signal during the call"): UNKNOWN}

@@ -45,7 +45,7 @@ from ..tasks.current_job import CurrentJob, Running, current_job, running_call
 from ..tasks.ending import Killed
 from ..tasks.task import Task
 from .command_output import Output
-from .functions import FinalError
+from .loaded_call import FinalError
 
 if os.name != "nt":  # `penstock.testing` imports this module on Windows too.
     from ..process import program_runner

@@ -19,9 +19,9 @@ SEARCHED_MAX: Final = 20_000  # The most objects that are examined on each level
 LEVELS: Final = 8
 
 
-def warn_of_communicators(running: Running, function: Any, arguments: list[Any]) -> None:
+def warn_of_communicators(running: Running, comm: Any, function: Any, arguments: list[Any]) -> None:
     """Warn about an unpickled argument or method whose object holds a communicator. A bare communicator is safe."""
-    if running.comm.Get_rank() or running.comm.Get_size() == 1:
+    if comm.Get_rank() or comm.Get_size() == 1:
         return
     while type(function) is partial:
         function, arguments = function.func, [*arguments, *function.args, *function.keywords.values()]

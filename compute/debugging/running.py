@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 import logging
-import pickle
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
-from functools import partial
-from typing import Any, cast
+from typing import Any
 
+from ...capture.code.bundle import Bundle
 from ...client import Client, Job
 from ...client.connection.operations import ask, job_message, pool_offers
-from ...client.jobs.functions import EVERYTHING, PYTHON, VERSIONED_CALL, appendix_of, other_python
+from ...client.jobs.functions import EVERYTHING, PYTHON, other_python
 from ...client.large.stubs import whole
 from ...common.errors import InvalidArgument, NotFound, PermissionDenied
 from ...protocol import values, wire
@@ -25,7 +24,6 @@ from ...protocol.headers import (
     FIRST_JOB,
     FUNCTION,
     PARENT_QUEUES,
-    PICKLED,
     REUSE,
     TARGET,
     TASK,
@@ -36,16 +34,18 @@ from ...protocol.headers import (
 from ...protocol.incarnations import INCARNATIONS
 from ...protocol.log_lines import STDERR
 from ..calls.bundles import bundled_task, fetch_bundle
+from ..calls.call_loaders import BuiltInTask, loader_of
 from ..calls.commands import command_tasks
-from ..calls.functions import AllowedModules, FinalError, with_parents
-from ..calls.programs import programs
+from ..calls.functions import function_tasks
+from ..calls.loaded_call import FinalError, LoadedCall
+from ..calls.task_loader import arguments_of, checked_arguments
 from ..loading.task_module import search_here
 from ..process.lone_mpi import lone_mpi
-from ..rank.calling import Calling, arguments_of, checked_arguments
+from ..rank.call_scope import CallScope, Ranks
+from ..rank.calling import Calling
 from ..tasks.current_job import Running
 from ..tasks.hooks import Hooks
 from ..tasks.job_metadata import JobMetadata
-from ..tasks.local_tasks import as_task
 from ..tasks.retry_later import OtherVersion
 from ..tasks.saved_values import JobOrigin
 from ..tasks.task import Task
@@ -119,27 +119,31 @@ def prepared(
         elif pool_option(name):
             if bundle is None:
                 _use_local_files(job, name, body, None if is_current else info["code"])
-            task = None
+            if (found := function_tasks(job.queue, [EVERYTHING]).get(str(name))) is None:
+                # Loading the bytecode could crash this process.
+                raise other_python(str(name).removeprefix(f"{CALL}."), [PYTHON])
+            task = found
         else:
             task = _task_of_pool(job, name, module, None if is_current else info["code"])
         hooks = Hooks()
         stack.callback(hooks.close)
-        running = Running(origin, (metadata,), _Printer(), task=task.name if task else str(name))
+        running = Running(origin, (metadata,), _Printer(), task=task.name)
+        calling = Calling(origin, hooks, None)
 
         def run() -> Any:
-            with running:
-                if task is not None:
-                    return _call_task(Calling(origin, hooks, None), task, body, headers)
-                function, args, kwargs = _loaded(str(name), arguments_of(body))
-                args, kwargs = with_parents(args, kwargs, name != FUNCTION)
-                function = from_script_of_today(function, bundle) if is_current and bundle else function
-                if AS_TASK in headers:
-                    function = partial(function, _lone_comm()) if name != headers[TASK] else function
-                    function = as_task(function, headers[AS_TASK])
-                return function(*args, **kwargs)
+            try:
+                with running:
+                    if isinstance(task, BuiltInTask):
+                        return _call_function(calling, task, body, headers, bundle if is_current else None)
+                    return _call_task(calling, task, body, headers)
+            except OtherVersion as error:
+                cause: BaseException = error.cause
+            except FinalError as error:
+                cause = error.__cause__ or error
+            raise cause
 
         def call() -> Any:
-            if task is not None:
+            if not isinstance(task, BuiltInTask):
                 hooks.adopt()
             return hooks.context.run(run)
 
@@ -192,25 +196,23 @@ def _modules_of_pools(job: Job[Any]) -> list[str]:
     return [word for word in dict.fromkeys(words) if all(map(str.isidentifier, word.replace(",", ".").split(".")))]
 
 
-def _loaded(name: str, arguments: Mapping[str, Any]) -> tuple[Any, Any, Any]:
-    """Return the function of an executor's call with its arguments."""
-    if "block" in arguments:
+def _call_function(
+    calling: Calling, task: Task[..., Any], body: bytes, headers: Mapping[str, Any], edited: Bundle | None
+) -> Any:
+    """Make an executor's call, and return its value. With `edited`, the function comes from the script of today."""
+    if "block" in arguments_of(body):
         raise InvalidArgument(
             "this job is a block of calls", "debug the single job of the call that crashed, or map without chunksize"
         )
-    if name == FUNCTION:
-        function = AllowedModules([EVERYTHING]).find(arguments["function"])
-        return function, arguments.get("args", ()), arguments.get("kwargs") or {}
-    python = None if name in (CALL, VERSIONED_CALL) else name.removeprefix(f"{CALL}.")
-    if name == PICKLED:
-        appendix = appendix_of(arguments["call"])
-        python, call = appendix.get("python"), appendix.get("call")
-        if call is None and python in (None, PYTHON):
-            return cast(tuple[Any, Any, Any], pickle.loads(arguments["call"]))
-        arguments = call or {}
-    if python not in (None, PYTHON):  # Loading the bytecode could crash this process.
-        raise other_python(python, [PYTHON])
-    return programs.load(arguments["function"], arguments["arguments"], arguments["namespace"])
+    loader = loader_of(task)
+
+    def load() -> LoadedCall:
+        call = loader.load(body, headers)
+        call.function = call.function if edited is None else from_script_of_today(call.function, edited)
+        return call
+
+    ranks = Ranks(_lone_comm()) if AS_TASK in headers and task.name != headers[TASK] else None
+    return calling.run(CallScope(loader, ranks), load).value
 
 
 def _lone_comm() -> Any:
@@ -221,16 +223,10 @@ def _lone_comm() -> Any:
 
 
 def _call_task(calling: Calling, task: Task[..., Any], body: bytes, headers: Mapping[str, Any]) -> Any:
-    leading = (_lone_comm(),) if task.collective else ()
-    try:
-        if not task.batch:
-            result = calling.call(task, body, headers, leading)
-            return (task._unpack or values.unpack)(result)
-        (answer,) = calling.call_batch(task, *leading, [checked_arguments(task, body, headers)])
-    except OtherVersion as error:
-        answer = error.cause
-    except FinalError as error:
-        answer = error.__cause__ or error
+    ranks = Ranks(_lone_comm()) if task.collective else None
+    if not task.batch:
+        return (task._unpack or values.unpack)(calling.call(task, body, headers, ranks))
+    (answer,) = calling.call_batch(task, [checked_arguments(task, body, headers)], ranks).value
     if isinstance(answer, BaseException):
         raise answer
     return answer

@@ -62,10 +62,10 @@ class CollectiveMember:
         comm, carrier = self._world.join(tuple(members))
         if self._world.refuses(frame):
             return
-        self._link.running = frame.chunk, self._world.begin()
         results: list[bytes | None] = [None]
         faults: list[Fault] = []
         (job,), calling = BatchMetadata(*metadata).each(), self._calling
+        self._link.running = frame.chunk, self._world.begin(job)
         task = name
         try:
             # An executor shows what all ranks print, as mpiexec does.
@@ -75,8 +75,8 @@ class CollectiveMember:
             running = Running(calling.origin, (job,), reporter, frame.first, comm=comm, task=name)
             body = _shared_body(carrier, calling.origin, job, bodies[0]) if is_stub(bodies[0]) else bodies[0]
             task = self._task_of(name, Running(calling.origin, (job,), reporter, frame.first))
-            with part, running, self._world.guarded(task, job, running):
-                results = [calling.call(task, body, job.headers, (comm,)) or None]
+            with part, running:
+                results = [calling.call(task, body, job.headers, self._world.ranks_for(task, job)) or None]
         except BaseException as error:
             is_cancelled = self._link.reports.cancel_flags.holds(frame.batch, frame.first)
             faults = [calling.fault(frame.first, error, frame.rank, task, None if is_cancelled else job)]

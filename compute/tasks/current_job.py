@@ -13,7 +13,7 @@ import sys
 import time
 import traceback
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
+from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
 from functools import partial
 from hashlib import sha256
@@ -431,9 +431,6 @@ class Running:
     call: int | None = None  # If the job is a block of calls, the number of the running call.
     doubts: tuple[str, ...] = ()  # The warnings that are stored with this call's result.
     record_so_far: Callable[[Any], bytes] | None = None  # Returns the inputs of a call that is being recorded.
-    # On an MPI rank, this returns the context in which a built-in task calls the user's function.
-    guard: Callable[[], AbstractContextManager[None]] = nullcontext
-    is_final = False  # Whether an exception of this MPI call makes its job dead at once.
 
     def __init__(
         self,

@@ -49,10 +49,11 @@ class OnlyParent:
         self, error_type: type[BaseException] | None, error: BaseException | None, _: TracebackType | None
     ) -> None:
         if _forks != self._forks:
-            _end_child(error)
+            end_child(error)
 
 
-def _end_child(error: BaseException | None) -> NoReturn:
+def end_child(error: BaseException | None) -> NoReturn:
+    """Exit a child process that has left the user's code, with or without an exception."""
     code = 0
     if isinstance(error, SystemExit):
         code = error.code if isinstance(error.code, int) else 0 if error.code is None else 1

@@ -2,23 +2,14 @@
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Callable, Mapping, Sequence
-from contextvars import copy_context
 from functools import partial
 from typing import Any
 
 from ...client.jobs.inputs import Handle, contains
 from ...common.errors import InvalidArgument
 from ...common.warnings import warn_once
-from .current_job import cancellable
-from .hooks import Hooks
 from .parameters import signature_of
-from .result_error import check_batch
-
-CALLS_USER_CODE = True  # `capture/inputs/origins.py` counts what the called code reads as an input.
-
-_hooks = Hooks()  # has the event loop that all coroutines of this worker process share
 
 
 def local_call(task: Any, called: Any) -> tuple[Any, Callable[..., Any]]:
@@ -65,18 +56,3 @@ def _are_jobs(jobs: Any, signature: Any) -> bool:
     if not isinstance(jobs, list | tuple) or (signature and not jobs):
         return False
     return all(isinstance(job, dict) and (signature is None or signature.needed <= job.keys()) for job in jobs)
-
-
-def as_task(function: Callable[..., Any], is_batch: bool) -> Callable[..., Any]:
-    """Return a function that calls a task's function as a pool does. A batch task gets a list with one job."""
-
-    def call(*args: Any, **kwargs: Any) -> Any:
-        is_one = is_batch and not args
-        result = function([kwargs]) if is_one else function(*args, **kwargs)
-        if inspect.isawaitable(result):
-            result = _hooks.runner.run(cancellable(result), context=copy_context())
-        if is_one and isinstance(result := check_batch(getattr(function, "__name__", ""), result, 1)[0], BaseException):
-            raise result
-        return result
-
-    return call

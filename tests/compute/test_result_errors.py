@@ -5,7 +5,7 @@ from dataclasses import dataclass
 import pytest
 
 import penstock
-from penstock.compute.calls.functions import _with_pickled_result
+from penstock.compute.calls.results import encoder_of_calls
 from penstock.compute.tasks.result_error import ResultError, result_error_in
 from penstock.testing import Broker
 
@@ -55,7 +55,7 @@ def test_the_function_runs_once(kind, value):
 def test_a_result_that_cannot_be_pickled_stays_final_if_a_hook_replaces_the_error():
     def hook():
         try:
-            _with_pickled_result(lambda: (each for each in ()))()
+            encoder_of_calls(is_pickled=True).pack(each for each in ())
         except ResultError:
             raise penstock.RetryLater(1) from None
 

@@ -11,7 +11,7 @@ import pytest
 import penstock
 from penstock.broker.requests.payload import bounds_of
 from penstock.client.messages.in_order import parts
-from penstock.compute.rank.calling import arguments_of, decode_all
+from penstock.compute.calls.task_loader import arguments_of, decode_all
 from penstock.protocol import arrays, values, wire
 from penstock.testing import Broker
 

@@ -2,11 +2,17 @@
 
 from functools import partial
 
+import cloudpickle
 import pytest
+from kit.calling import plain_calling
 
 from penstock import InvalidArgument, task
-from penstock.compute.tasks.local_tasks import as_task
+from penstock.compute.calls.functions import function_tasks
+from penstock.compute.tasks.current_job import Running
+from penstock.compute.tasks.job_metadata import JobMetadata
 from penstock.compute.tasks.result_error import ResultError
+from penstock.protocol.headers import AS_TASK, PICKLED
+from penstock.protocol.values import pack, unpack
 
 STUDY = """
     import random, sys, penstock
@@ -28,8 +34,16 @@ STUDY = """
 """
 
 
+def call_batch_task(function, *args, **kwargs):
+    """Call the function of a batch task as a worker of a private pool does."""
+    calling, headers = plain_calling(), {AS_TASK: True}
+    body = pack({"call": cloudpickle.dumps((function, args, kwargs))})
+    with Running(calling.origin, (JobMetadata("calls", 0, 1, headers, 0, 0.0),)):
+        return unpack(calling.call(function_tasks("calls", ["*"])[PICKLED], body, headers))
+
+
 def test_a_batch_task_gets_one_job_or_the_list_of_a_direct_call():
-    call = as_task(lambda jobs: [job["answer"] for job in jobs if job], True)
+    call = partial(call_batch_task, lambda jobs: [job["answer"] for job in jobs if job])
     assert (call(answer=2), call([{"answer": 2}])) == (2, [2])
     with pytest.raises(KeyError, match="mine"):
         call(answer=KeyError("mine"))
@@ -117,13 +131,13 @@ def test_a_batch_task_takes_a_list_of_jobs_in_every_form_of_the_direct_call():
     function, prepare = sizes._local_call(sizes)
     jobs = [{"a": 1, "b": 2}, {}]
     for args, kwargs in (prepare([jobs], {}), prepare([(*jobs,)], {}), prepare([], {"jobs": jobs})):
-        assert as_task(function, True)(*args, **kwargs) == sizes(jobs)
+        assert call_batch_task(function, *args, **kwargs) == sizes(jobs)
     for args, kwargs in (
         prepare([jobs, 3], {}),
         prepare([jobs], {"scale": 3}),
         prepare([], {"scale": 3, "jobs": jobs}),
     ):
-        assert as_task(function, True)(*args, **kwargs) == sizes(jobs, 3)
+        assert call_batch_task(function, *args, **kwargs) == sizes(jobs, 3)
     with pytest.raises(InvalidArgument, match="pass a list of jobs"):
         sizes._local_call(partial(sizes, scale=3))[1]([], {"a": 1})
 

@@ -1,0 +1,183 @@
+"""Loads the calls of an executor, whose function arrives as a name or as a pickle.
+
+The parameters of the functions `load_...` are the fields of a job's body. A pool refuses a job with another field, so a
+newer program cannot have an option ignored.
+"""
+
+from __future__ import annotations
+
+import pickle
+from collections.abc import Callable, Mapping, Sequence
+from functools import lru_cache, partial
+from types import FunctionType, ModuleType
+from typing import Any, Final
+
+from ...client.jobs.functions import PYTHON, appendix_of, other_python
+from ...common.errors import PenstockError
+from ...protocol import values
+from ...protocol.headers import AS_TASK, FROM_PARENTS, REUSE, without_suffix
+from ...protocol.large_values import is_stub
+from ..tasks.current_job import Running, running_call
+from ..tasks.job_metadata import Headers
+from ..tasks.signature import Signature
+from ..tasks.task import Task
+from .blocks import NUMBERS, Call, run_block
+from .loaded_call import FinalError, LoadedCall
+from .programs import InitializerFailed, programs
+from .results import encoder_of_calls
+from .task_loader import TaskLoader, arguments_of
+
+CALLS_USER_CODE = True  # `capture/inputs/origins.py` counts what the called code reads as an input.
+
+_IMMUTABLE: Final = NUMBERS | {str, bytes}
+
+
+class CallLoader:
+    """Has the methods of `TaskLoader` for the calls of an executor. `load_fields` takes the fields of a job's body."""
+
+    is_of_program = True
+
+    def __init__(self, name: str, load_fields: Callable[..., LoadedCall], is_pickled: bool) -> None:
+        self.is_pickled, self._load_fields, self._signature = is_pickled, load_fields, Signature(name, load_fields, 0)
+
+    def check_submitter(self, running: Running) -> None:
+        """Do nothing, because the function is not known before the call is loaded."""
+
+    def load(self, body: bytes, headers: Headers) -> LoadedCall:
+        return self._load(arguments_of(body))
+
+    def load_batch(self, jobs: list[dict[str, Any]], spare: tuple[Running, bytes] | None = None) -> LoadedCall:
+        """Load calls of one MPI batch task. A rank without jobs takes the function from the `spare` job."""
+        running, calls = running_call(), list[LoadedCall]()
+        assert running is not None
+        assert spare is not None
+        each = [(Running(running.origin, (it,)), fields) for it, fields in zip(running.metadata, jobs, strict=True)]
+        if not each:
+            job, body = spare
+            each = [(job, arguments_of(job.origin.whole(job.metadata[0], body) if is_stub(body) else body))]
+        for job, fields in each:
+            with job:
+                calls.append(self._load(fields))
+        first, arguments = calls[0], [call.args[0][0] for call in calls[: len(jobs)]]
+        finals = [call.is_final() for call in calls]
+        return LoadedCall(first.function, (arguments,), {}, encoder_of_calls(True), True, is_batch=True, finals=finals)
+
+    def _load(self, fields: dict[str, Any]) -> LoadedCall:
+        self._signature.check(fields)
+        return self._load_fields(**fields)
+
+
+Loader = TaskLoader | CallLoader
+
+
+class BuiltInTask(Task[..., Any]):
+    """Describes the calls of an executor to the dispatcher. Its own function is never called."""
+
+    def __init__(self, name: str, load_fields: Callable[..., LoadedCall], is_pickled: bool, **options: Any) -> None:
+        super().__init__(lambda *_: None, name=name, **options)
+        self.loader = CallLoader(without_suffix(name), load_fields, is_pickled)
+
+
+@lru_cache
+def loader_of(task: Task[..., Any]) -> Loader:
+    return task.loader if isinstance(task, BuiltInTask) else TaskLoader(task)
+
+
+def named_loader(find: Callable[[str], Callable[..., Any]]) -> Callable[..., LoadedCall]:
+    """Return the function that loads calls by name. `find` looks up the name of a function."""
+
+    def load_named(
+        function: str, args: Sequence[Any] = (), kwargs: Mapping[str, Any] | None = None, final: bool = False,
+        block: bool = False,
+    ) -> LoadedCall:  # fmt: skip
+        programs.meet(function.partition(":")[0])
+        found, running, encoder, kwargs = find(function), running_call(), encoder_of_calls(False), kwargs or {}
+        if running is not None and REUSE in running.headers:
+            from .reuse_check import mark_other_code  # imported here because few pools need it
+
+            mark_other_code(found)
+        programs.compare_state()
+        if not block:
+            return LoadedCall(found, *_with_parents(args, kwargs, may_unpickle=False), encoder, finals=(final,))
+        bound = values.pack([args[:-1], kwargs])
+
+        def load(item: bytes) -> Call:  # Each call gets a copy of a partial's arguments.
+            first, named = values.unpack(bound)
+            return found, [*first, *values.unpack(item)], named
+
+        return LoadedCall(run_block, (args[-1], None, load, encoder), {}, encoder, finals=(final,))
+
+    return load_named
+
+
+def load_pickled(call: bytes, final: bool = False, pickled_results: bool = False) -> LoadedCall:
+    appendix = appendix_of(call)
+    # Loading bytecode from another Python version could crash this process.
+    if appendix.get("python") not in (None, PYTHON):
+        raise FinalError from other_python(appendix["python"], [PYTHON])
+    if appendix.get("call"):
+        return load_bundled(**appendix["call"], final=final, pickled_results=pickled_results)
+    return _unpickle(partial(pickle.loads, call), final, pickled_results)
+
+
+def load_bundled(
+    function: Any, arguments: Any, namespace: str, final: bool = False, pickled_results: bool = False,
+    state: bool = False, block: bool = False,
+) -> LoadedCall:  # fmt: skip
+    """Load a pickled call. `state` only makes older pools refuse a call that needs the state of its program."""
+    load = partial(_unpickle_block, pickled_results) if block else programs.load
+    return _unpickle(partial(load, function, arguments, namespace), final, pickled_results)
+
+
+def _unpickle(load: Callable[[], tuple[Any, Any, Any]], final: bool, pickled_results: bool) -> LoadedCall:
+    programs.meet()
+    try:
+        function, args, kwargs = load()
+        args, kwargs = _with_parents(args, kwargs)
+    except InitializerFailed as error:
+        raise FinalError from error
+    except Exception as error:
+        if final and programs.entered is not None and not isinstance(error, PenstockError):
+            raise FinalError from error  # a retry is pointless: every pool would load the same code
+        raise
+    programs.compare_state()
+    call = LoadedCall(function, args, kwargs, encoder_of_calls(pickled_results), finals=(final,))
+    if (running := running_call()) is not None and AS_TASK in running.headers:
+        call.is_task = True
+        if running.headers[AS_TASK] and not args:  # This is one job of a batch task, and not a direct call.
+            call.args, call.kwargs, call.is_one = ([kwargs],), {}, True
+    return call
+
+
+def _unpickle_block(pickled_results: bool, function: Any, arguments: Any, namespace: str) -> tuple[Any, Any, Any]:
+    """Load a block of pickled calls, and return the call that runs it."""
+    loaded, (items,), _ = programs.load(function, arguments, namespace)
+    same = loaded if _is_unchanging(loaded) else None
+
+    def load(item: Any) -> Call:
+        if same is not None and type(item) is bytes:
+            return same, *pickle.loads(item)
+        data = pickle.dumps((item, {})) if type(item) is tuple else item
+        return programs.load(function, [data, [], []] if type(data) is bytes else data, namespace)
+
+    return run_block, (items, same, load, encoder_of_calls(pickled_results)), {}
+
+
+def _is_unchanging(function: Any) -> bool:
+    """Return whether a call cannot change an unpickled function, so that the next call need not unpickle it again."""
+    if type(function) is partial:
+        inner, held = function.func, [*function.args, *function.keywords.values()]
+        return _IMMUTABLE.issuperset(map(type, held)) and _is_unchanging(inner)
+    if type(function) is FunctionType:
+        held = [*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()]
+        return not function.__closure__ and _IMMUTABLE.issuperset(map(type, held))
+    return isinstance(function, type) or isinstance(getattr(function, "__self__", None), ModuleType)
+
+
+def _with_parents(args: Any, kwargs: Any, may_unpickle: bool = True) -> tuple[Any, Any]:
+    """Return the arguments of the running call, with the results of its parents in place of their references."""
+    if (running := running_call()) is None or FROM_PARENTS not in running.headers:
+        return args, kwargs
+    from .parent_values import for_function  # Imported late to keep startup fast.
+
+    return for_function(args, kwargs, running.headers, may_unpickle)

@@ -1,0 +1,164 @@
+"""Turns the value or the exception of a call into the bytes that its job stores."""
+
+from __future__ import annotations
+
+import pickle
+from collections.abc import Callable
+from contextlib import suppress
+from functools import cache
+from typing import Any, Final
+
+from ...client.types.job_errors import ARGUMENTS_MAX, SAVED_ERROR, WithoutInit, arguments_of, keep_pickle
+from ...client.values.plain_values import is_converted
+from ...common.errors import InvalidArgument, StorageFull, TooLarge
+from ...protocol.large_values import InPieces, pack_stub
+from ...protocol.values import pack, unpack
+from ..tasks.current_job import Running, running_call
+from ..tasks.job_metadata import JobMetadata
+from ..tasks.result_error import DID_RUN, PICKLE_HINT, ResultError, unsendable
+from ..tasks.saved_values import JobOrigin
+from ..tasks.task import Task
+from ..tasks.typed_results import pack_converted
+
+
+class Encoder:
+    """Packs plain values. The results of a task may also have the type of its return annotation."""
+
+    is_pickled = False  # A pickle has the record of its call's inputs at its end. Other records are saved values.
+
+    def __init__(self, task: Task[..., Any] | None = None) -> None:
+        self._task = task
+
+    def pack(self, result: Any, record: bytes = b"") -> bytes | InPieces:
+        """Serialize a result. Raises ResultError."""
+        if type(result) is InPieces:
+            return result
+        try:
+            try:
+                return pack(result, InPieces)
+            except InvalidArgument:
+                if self._task is None:
+                    raise
+                if self._task._returns is not None:
+                    return pack_converted(result, self._task._returns)
+                if is_converted(type(result)):
+                    hint = f"annotate the task with `-> {type(result).__name__}`"
+                    raise InvalidArgument("its type is not the return annotation of the task", hint) from None
+                raise
+        except InvalidArgument as error:
+            # The serializer's traceback would not help.
+            raise unsendable(error, PICKLE_HINT if self._task is None else "") from None
+        except BaseException as error:  # Converting a value runs its own code, which can raise anything.
+            raise unsendable(error) from error
+
+    def pack_item(self, result: Any) -> bytes:
+        """Serialize the result of one call of a block. Raises ResultError."""
+        try:
+            return pack(result)
+        except InvalidArgument as error:
+            raise unsendable(error, PICKLE_HINT) from None
+
+    def note(self, error: BaseException, running: Running | None = None) -> None:
+        """Add to an exception whatever its receiver needs besides its text. `running` defaults to the running call."""
+
+
+class PicklingEncoder(Encoder):
+    """Pickles results and exceptions."""
+
+    is_pickled = True
+
+    def pack(self, result: Any, record: bytes = b"") -> bytes | InPieces:
+        pieces, trailer = _pickled_result(result), b""
+        if record:
+            from ...capture.inputs.record import with_trailer  # Only a process that records has imported this module.
+
+            trailer = with_trailer(b"", record)
+        return super().pack(pieces[0] + trailer if len(pieces) == 1 else InPieces.of_bytes(pieces, trailer))
+
+    def pack_item(self, result: Any) -> bytes:
+        return b"".join(_pickled_result(result))
+
+    def note(self, error: BaseException, running: Running | None = None) -> None:
+        if isinstance(error, Exception) and not isinstance(error, ResultError):
+            _attach_pickle(error, error, running or running_call())
+
+
+_PLAIN: Final = Encoder()
+_PICKLING: Final = PicklingEncoder()
+
+
+def encoder_of_calls(is_pickled: bool) -> Encoder:
+    """Return the encoder for the calls of an executor."""
+    if is_pickled:
+        _result_pickler()  # The import must not count as something that the call has done.
+    return _PICKLING if is_pickled else _PLAIN
+
+
+def sendable(data: bytes | InPieces, origin: JobOrigin, job: JobMetadata) -> bytes:
+    """Return a packed result in its inline form, or store it and return its stub. Raises ResultError."""
+    buffers, head, tail = data if isinstance(data, InPieces) else InPieces([data])
+    size = len(head) + sum(map(len, buffers)) + len(tail)
+    limit, setting = origin.result_max, "max_message"
+    try:
+        if size > origin.inline_max and (ref := origin.store(job, buffers, size <= limit)):
+            return pack_stub([head, ref, tail])
+    except TooLarge:
+        limit, setting = origin.client._connection.session.max_body, "max_value, which follows a lowered max_message"
+    except StorageFull as error:
+        raise ResultError(f"{DID_RUN}: {error}") from None
+    if size > limit:
+        raise ResultError(
+            f"{DID_RUN}: the result has {size} bytes, but the broker's limit is {limit}: write it "
+            f"to a file and return the path, or raise [storage] {setting}"
+        )
+    return b"".join([head, *buffers, tail])
+
+
+@cache
+def _result_pickler() -> Callable[[object], list[Any]]:
+    from ...capture.objects.pickling import dump_result  # cloudpickle is a slow import
+
+    return dump_result
+
+
+def _pickled_result(result: Any) -> list[Any]:
+    """Return the pieces of a result's pickle. Raises ResultError."""
+    try:
+        return _result_pickler()(result)
+    except Exception as error:  # The future raises pickle's own error, as with `ProcessPoolExecutor`.
+        error.add_note(DID_RUN)
+        _attach_pickle(error, failure := unsendable(error), running_call())
+        raise failure from error
+    except BaseException as error:
+        raise unsendable(error) from error
+
+
+def _attach_pickle(error: Exception, to: Exception, running: Running | None) -> None:
+    """Send an exception as a pickle along with `to`. If it cannot be pickled, only its text is sent."""
+    with suppress(Exception):
+        data = _pickled_error(error)
+        if len(data) <= ARGUMENTS_MAX or running is None or running.call is not None:
+            keep_pickle(to, data, has_room=running is not None)  # A block has its errors in its result.
+            return
+        # Older programs, and all programs if the exception cannot be saved, get a shortened exception.
+        arguments = arguments_of(error)
+        short = _dumps(type(error)(*unpack(arguments)) if arguments else WithoutInit(error, is_short=True))
+        keep_pickle(to, (short if len(short) < ARGUMENTS_MAX - 100 else _dumps(None)) + SAVED_ERROR.encode())
+        running.first_job()._saved.save(SAVED_ERROR, lambda: data)
+
+
+def _dumps(value: Any) -> bytes:
+    return b"".join(_result_pickler()(value))
+
+
+def _pickled_error(error: Exception) -> bytes:
+    """Pickle an exception so that it can be loaded again.
+
+    By default, unpickling calls the class with `error.args`, which fails if its `__init__` takes other arguments.
+    """
+    data = _dumps(error)
+    try:
+        pickle.loads(data)
+    except Exception:  # Unpickling calls the exception's `__init__`, which can raise anything.
+        return _dumps(WithoutInit(error))
+    return data

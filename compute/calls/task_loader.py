@@ -1,0 +1,148 @@
+"""Loads the jobs of a task: decodes, converts and checks their arguments."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from functools import lru_cache
+from itertools import chain, count
+from operator import attrgetter
+from typing import Any, Final
+
+from ...common.errors import InvalidArgument, ProtocolError
+from ...protocol.headers import CHECKED, FROM_PARENTS, ONLY_TASK, POSITIONAL, REUSE, TARGET, TYPED
+from ...protocol.log_lines import NOTE
+from ...protocol.values import has_marked_keys, unpack, unpack_marked, unpack_small
+from ...protocol.wire import is_shared
+from ..tasks.current_job import Running, running_call
+from ..tasks.job_metadata import Headers, JobMetadata
+from ..tasks.retry_later import OtherVersion
+from ..tasks.saved_values import JobOrigin
+from ..tasks.task import Task
+from .loaded_call import LoadedCall
+from .results import Encoder
+
+# How many jobs of a task get a warning in each minute and process. Writing a log costs more than a tiny job.
+NOTES_MAX: Final = 100
+_BY_TASK: Final = "submit the task itself, or add --tasks MODULE to the command"
+_STRINGS: Final = frozenset({str})
+
+
+class TaskLoader:
+    """Turns the jobs of a task into calls. Use its methods inside a `Running` block."""
+
+    is_of_program = False  # Whether the calls come from a program, which this process is compared with.
+    is_pickled = False  # Whether loading runs the program's code, such as the initializer of its executor.
+
+    def __init__(self, task: Task[..., Any]) -> None:
+        self._task, self._encoder, self._package = task, Encoder(task), task.__module__.partition(".")[0]
+
+    def check_submitter(self, running: Running) -> None:
+        """Tell the jobs if their submitter had other code, or did not have the task and so lacked its options."""
+        task = self._task
+        if task._of_submitter or _any_has(running.metadata, REUSE):
+            from .reuse_check import mark_other_code  # imported here because few pools need it
+
+            mark_other_code(task)
+        for at, job in enumerate(running.metadata if task._of_submitter else ()):
+            if {CHECKED, ONLY_TASK, TARGET}.isdisjoint(job.headers or ()):
+                _note(task, f"submitting by name ignores the {task._of_submitter} of {task.name}: {_BY_TASK}", at)
+
+    def load(self, body: bytes, headers: Headers) -> LoadedCall:
+        task = self._task
+        values: Sequence[Any] = ()
+        arguments = checked_arguments(task, body, headers)
+        if task._parameters is not None:
+            values, arguments, warning = task._parameters.split(arguments, headers and headers.get(POSITIONAL))
+            _note(task, warning)
+        return LoadedCall(task.function, values, arguments, self._encoder, True, self._package)
+
+    def load_batch(self, jobs: list[dict[str, Any]], spare: tuple[Running, bytes] | None = None) -> LoadedCall:
+        """Load the call for jobs from `batch_arguments`. `spare` is another rank's job, for a rank that has none."""
+        task, running = self._task, running_call()
+        if running and task._signature is not None and task._signature.watched:
+            for at, (named, each) in enumerate(zip(jobs, running.metadata, strict=True)):
+                _note(task, task._signature.plain_warning(named, _has(each.headers, TYPED)), at)
+        return LoadedCall(task.function, (jobs,), {}, self._encoder, True, self._package, is_batch=True)
+
+
+def arguments_of(body: bytes) -> dict[str, Any]:
+    """Decode a job's body. Raises InvalidArgument unless it is a dictionary of keyword arguments."""
+    try:
+        value = unpack(body)
+    except ProtocolError as error:
+        raise InvalidArgument(f"the job's body is not valid msgpack: {error.message}") from error
+    if type(value) is not dict or not _STRINGS.issuperset(map(type, value)):
+        raise InvalidArgument(
+            f"the job's arguments are not named: it has a value of type {type(value).__name__}",
+            'submit a dictionary of arguments with the names of the parameters, such as {"x": 3}',
+        )
+    return value
+
+
+def checked_arguments(
+    task: Task[..., Any], body: bytes, headers: Headers, origin: JobOrigin | None = None
+) -> dict[str, Any]:
+    """Return a job's arguments, converted and checked for its task. A batch task's arguments are only converted.
+
+    Raises InvalidArgument for invalid arguments, or OtherVersion if the submitter's version of the task accepted them.
+    `origin` is needed outside a running call.
+    """
+    arguments, signature, inputs = arguments_of(body), task._signature, dict[str, Any]()
+    if headers and FROM_PARENTS in headers:
+        from .parent_values import for_task  # Imported late to keep startup fast.
+
+        inputs = for_task(arguments, headers, signature, origin)
+        arguments |= inputs
+    if signature is not None:
+        try:
+            if signature.converts and ((is_marked := _has(headers, TYPED)) or task.typed):
+                arguments = unpack_marked(body) if is_marked and has_marked_keys(body) else arguments
+                own = {name: value for name, value in arguments.items() if name not in inputs} if inputs else arguments
+                arguments |= signature.from_plain(own, is_json=not is_marked) | inputs
+            if task.batch:
+                return arguments
+            signature.check(arguments)
+            if signature.watched:
+                _note(task, signature.plain_warning(arguments, _has(headers, TYPED)))
+        except InvalidArgument as error:
+            if (_has(headers, CHECKED) or _has(headers, ONLY_TASK)) and not task.bundle and not inputs:
+                raise OtherVersion(error) from None
+            raise
+    if task.validate is not None and not task.batch:
+        task._validate(arguments)
+    return arguments
+
+
+def batch_arguments(task: Task[..., Any], body: bytes, headers: Headers, origin: JobOrigin) -> dict[str, Any]:
+    """Return the arguments of a batch task's job. Most need only to be decoded."""
+    converts = (task._signature is not None and task._signature.converts) or (headers and FROM_PARENTS in headers)
+    return checked_arguments(task, body, headers, origin) if converts else arguments_of(body)
+
+
+def decode_all(task: Task[..., Any], bodies: Sequence[bytes], jobs: Sequence[JobMetadata]) -> list[Any] | None:
+    """Return the arguments of all jobs of a batch, or None if any job needs `batch_arguments`."""
+    if (task._signature is not None and task._signature.converts) or _any_has(jobs, FROM_PARENTS):
+        return None
+    found = unpack_small(bodies) or []
+    return found if {*map(type, found)} == {dict} and {*map(type, chain.from_iterable(found))} <= _STRINGS else None
+
+
+def _note(task: Task[..., Any], warning: str, index: int = 0) -> None:
+    """Add a warning, unless it is empty, to the log of the job with this index in the running call."""
+    if warning and (running := running_call()) and next(_notes(task, time.monotonic() // 60)) < NOTES_MAX:
+        running.jobs(index + 1)[index].log(f"{NOTE}task {task.name}: {warning}")
+
+
+@lru_cache
+def _notes(task: Task[..., Any], minute: float) -> Iterator[int]:
+    return count()
+
+
+def _any_has(jobs: Sequence[JobMetadata], name: str) -> bool:
+    every = [*map(attrgetter("headers"), jobs)]
+    return any(headers and name in headers for headers in (every[:1] if is_shared(every) else every))
+
+
+def _has(headers: Mapping[str, Any] | None, name: str) -> bool:
+    return headers is not None and headers.get(name) is True

@@ -1,0 +1,221 @@
+"""The rules that hold around every call of a user's function, in the order in which they apply."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import AbstractContextManager, nullcontext
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from ...common.errors import Interrupted
+from ...protocol.headers import STUDY
+from ...protocol.large_values import InPieces
+from ...protocol.values import pack_small
+from ..calls.call_loaders import Loader
+from ..calls.communicators import warn_of_communicators
+from ..calls.copied_generators import Watched, copied_generators
+from ..calls.loaded_call import FinalError, LoadedCall
+from ..calls.programs import programs
+from ..calls.recorded_calls import recorded_call
+from ..calls.results import sendable
+from ..protocol.frames import Fault
+from ..tasks.current_job import Running, mark_returned, running_call
+from ..tasks.ending import Killed
+from ..tasks.forks import end_child, generation
+from ..tasks.result_error import check_batch
+
+if TYPE_CHECKING:
+    from ..calls.call_record import RecordedCall
+
+
+class Ranks(NamedTuple):
+    """The MPI ranks that make a call together. The defaults suit a single rank outside a pool."""
+
+    comm: Any
+    # Returns the context of the function, given whether a failure of the call is final.
+    guard: Callable[[bool], AbstractContextManager[None]] = lambda is_final: nullcontext()
+    # Takes this rank's record of inputs, and returns the records of all ranks.
+    share: Callable[[bytes], Iterable[bytes]] = lambda record: ()
+    first: Running | None = None  # A job of an MPI batch, which stands in if this rank has no jobs.
+
+
+class CallScope:
+    """The context in which a call is loaded and made. Create one inside a `Running` block, and use it once.
+
+    In the block, load the call, pass the result of `begin` to its function, and set `value`. After the block, call
+    `pack_result`, or `pack_outcomes` for a batch.
+    """
+
+    # These defaults are class attributes, so that a tiny job pays nothing for the rules that it does not need.
+    value: Any = None
+    _call: LoadedCall
+    _has_begun = False
+    _recorded: RecordedCall | None = None
+    _record = b""
+    _guard: AbstractContextManager[None] | None = None
+    _watched: Watched | None = None
+    _unseeded: Callable[[], list[tuple[str, int]]] | None = None
+    _is_sent = True  # Only the first rank's result of a collective job is sent.
+
+    def __init__(self, loader: Loader, ranks: Ranks | None = None) -> None:
+        running = running_call()
+        assert running is not None
+        self._loader, self._ranks, self._running = loader, ranks, running
+        self.first = running if ranks is None or running.metadata else ranks.first or running
+
+    def __enter__(self) -> None:
+        self._generation = generation()
+        if self._loader.is_pickled:  # What the initializer of an executor reads is an input of all its calls.
+            self._recorded = recorded_call(self.first)
+
+    def begin(self, call: LoadedCall) -> Sequence[Any]:
+        """Start the rules of a call that has been loaded, and return its positional arguments."""
+        running, ranks = self._running, self._ranks
+        if (recorded := self._recorded or recorded_call(self.first)) is not None:
+            self._recorded = recorded
+            recorded.begin(call.function, call.inputs, call.package)
+        if self._loader.is_pickled:
+            self._unseeded = programs.watch_draws(running, call.function)
+            if ranks is None:
+                self._watched = copied_generators.watch(call.function, programs.latest)
+            else:
+                warn_of_communicators(running, ranks.comm, call.function, call.inputs)
+        self._call, self._has_begun = call, True
+        if ranks is None:
+            return call.args
+        self._is_sent, guard = call.is_batch or ranks.comm.Get_rank() == 0, ranks.guard(call.is_final())
+        guard.__enter__()
+        self._guard = guard
+        return (ranks.comm, *call.args) if call.is_task else call.args
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: TracebackType | None) -> bool:
+        if self._generation != generation():
+            end_child(error)
+        try:
+            if not self._has_begun:  # The call could not be loaded.
+                return False
+            call = self._call
+            try:
+                if error is not None or self._guard is not None:
+                    self._leave_function(call, error)
+                self._check_value(call)
+            except Killed:
+                raise
+            except BaseException as raised:  # This includes SystemExit, which argparse raises.
+                if not isinstance(raised, Interrupted):
+                    self._running.check_subprocesses()  # A subprocess that a signal has killed is no error of the call.
+                raise self._failure(call, raised, 0, self.first)  # noqa: B904
+            if self._unseeded is not None or self._recorded is not None:
+                self._finish_record(call)
+            return True
+        finally:
+            if self._recorded is not None:
+                self._recorded.close()
+            if self._loader.is_of_program:
+                programs.compare_state()  # The call may have imported more modules.
+                programs.compare_libraries()
+
+    def _leave_function(self, call: LoadedCall, error: BaseException | None) -> None:
+        """End the guard of an MPI call, and raise the function's exception if there is one."""
+        # MPI programs often end a rank with `sys.exit(0)`, which is a success under mpiexec.
+        if self._ranks and not call.is_batch and isinstance(error, SystemExit) and error.code in (0, None):
+            error = None
+        if self._guard is not None:
+            self._guard.__exit__(*((None, None, None) if error is None else (type(error), error, error.__traceback__)))
+        if error is not None:
+            raise error
+
+    def _check_value(self, call: LoadedCall) -> None:
+        """Raise an exception if the value that the function has returned must not become a result."""
+        running = self._running
+        if call.is_one:
+            (self.value,) = check_batch(call.name, self.value, 1)
+            if isinstance(self.value, BaseException):
+                raise self.value
+        elif call.is_batch and self._recorded is not None and inspect.isgenerator(self.value):
+            self.value = [*self.value]  # What the generator reads has to be recorded.
+        study = running.headers.get(STUDY)
+        # A call that has never asked for its job cannot have seen `ending`.
+        for saved in running._saved or () if study is not None else ():
+            saved.check_return(call.name)
+        mark_returned()
+        for job in running.jobs() if study else ():
+            job._saved.check_files()
+
+    def _failure(self, call: LoadedCall, error: BaseException, index: int, job: Running) -> BaseException:
+        """Return the exception with which the job at this index fails, so that its submitter gets `error`."""
+        call.encoder.note(error, job)
+        if not call.is_final(index):
+            return error
+        failure = FinalError()
+        failure.__cause__ = failure.__context__ = error
+        return failure
+
+    def _finish_record(self, call: LoadedCall) -> None:
+        running, recorded = self._running, self._recorded
+        if self._watched and running.origin.pool_directory:
+            copied_generators.warn(running, self._watched, programs.latest)
+        drawn = self._unseeded() if self._unseeded else []
+        if recorded is not None:
+            recorded.note_draws(drawn)
+            if self._ranks is not None:
+                recorded.share(self._ranks.share, call.is_batch)
+            self._record = recorded.finish()
+
+    def pack_result(self) -> bytes | Callable[[], bytes]:
+        """Return the packed result, or else a function that first makes the necessary requests to the broker.
+
+        Both raise ResultError if the result cannot be packed, or is larger than the broker allows.
+        """
+        origin = self._running.origin
+        data = self._call.encoder.pack(self.value, self._record) if self._is_sent else b""
+        if (
+            type(data) is bytes
+            and len(data) <= origin.inline_max
+            and len(data) <= origin.result_max
+            and not self._record
+        ):
+            return data
+
+        def store() -> bytes:
+            self._store_record()
+            return sendable(data, origin, self._running.metadata[0])
+
+        return store
+
+    def pack_outcomes(
+        self, task: str, places: Sequence[int], fault: Callable[[int, BaseException], Fault]
+    ) -> list[bytes | Fault]:
+        """Store the record, and pack the results of a batch. An exception in the results fails its own job.
+
+        Raises ResultError unless there is exactly one result for each job.
+        """
+        call, running, origin = self._call, self._running, self._running.origin
+        answers = check_batch(task if call.package else call.name, self.value, len(places))
+        self._store_record()
+        if not (
+            call.encoder.is_pickled or any(issubclass(it, BaseException | InPieces) for it in {*map(type, answers)})
+        ):
+            packed = pack_small(answers)
+            if packed and max(map(len, packed)) <= min(origin.inline_max, origin.result_max):
+                return [*packed]
+        outcomes: list[bytes | Fault] = []
+        for index, (place, answer) in enumerate(zip(places, answers, strict=True)):
+            try:
+                if isinstance(answer, BaseException):
+                    raise self._failure(call, answer, index, Running(origin, running.metadata[index : index + 1]))
+                outcomes.append(sendable(call.encoder.pack(answer, self._record), origin, running.metadata[index]))
+            except BaseException as error:
+                outcomes.append(fault(place, error))
+        return outcomes
+
+    def _store_record(self) -> None:
+        if (
+            self._recorded
+            and self._record
+            and self._is_sent
+            and self._running.metadata
+            and not self._call.encoder.is_pickled
+        ):
+            self._recorded.store(self._record)
