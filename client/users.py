@@ -12,6 +12,7 @@ from ..common.errors import InvalidArgument, NotFound
 from ..common.sockets.curve import new_keys, raw
 from ..common.units import Duration, duration_ms
 from ..protocol.access import PASSWORD, TOKEN
+from ..protocol.refusal_texts import describe_missing
 from ..protocol.users.addresses import Token
 from ..protocol.users.passwords import check_password, password_keys
 from .connection import operations
@@ -93,7 +94,7 @@ class BaseUsers:
         for user in (yield from self._list()):
             if user.name == name:
                 return user
-        raise NotFound(f"there is no user {name!r}", "look at the list of users for the name")
+        raise NotFound(describe_missing("user", name), "look at the list of users for the name")
 
     def _roles(self) -> Steps[list[RoleInfo]]:
         from .types.users import RoleInfo

@@ -25,7 +25,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
-from ..common.errors import InvalidArgument, shown
+from ..common.errors import InvalidArgument
 from . import limits
 from .access import ADMINS, ANYONE, HOLDER, KINDS_OF_KEYS, MANAGE, OVERSEER, PULL, PUSH, READ, SEE, Rule, may
 from .headers import SET_BY_CLIENTS, TASK, TIME_LIMIT
@@ -52,6 +52,7 @@ from .kinds import (
 )
 from .message_options import PROPERTIES
 from .queue_options import OPTIONS, QUEUE, TABLE, TOPIC
+from .refusal_texts import describe_unknown
 from .reuse import CONTINUE, DISCARD
 from .runs import Runs
 from .wire import Request
@@ -143,7 +144,7 @@ class Operation:
         checked, kinds = {**self.defaults}, self.kinds
         for name, value in args.items():
             if name not in kinds:
-                raise InvalidArgument(f"unknown argument {shown(name)}", f"arguments are {', '.join(kinds) or 'none'}")
+                raise InvalidArgument(describe_unknown("argument", name), f"arguments are {', '.join(kinds) or 'none'}")
             if kinds[name].fits(value):
                 checked[name] = value
             elif value is not None or name in self.defaults or name in self.required:

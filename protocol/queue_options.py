@@ -23,6 +23,7 @@ from .access import PUSH
 from .kinds import Bytes, Integer, Kind, Milliseconds, Nullable, OneOf, QueueName, Rate
 from .limits import DELAY_MAX_MS, KEPT_ARGUMENTS_MAX, VALUE_MAX
 from .option_hints import use_instead
+from .refusal_texts import describe_unknown
 
 QUEUE, TOPIC, TABLE = "queue", "topic", "table"
 BY_USER, BY_TENANT = "user", "tenant"  # Who takes turns in a fair queue.
@@ -173,7 +174,7 @@ def check_options(options: Mapping[str, Any], kind: str | None = None) -> dict[s
     for name, value in options.items():
         option = OPTIONS.get(name)
         if option is None:
-            raise InvalidArgument(f"unknown option {shown(name)}", f"options are {', '.join(OPTIONS)}")
+            raise InvalidArgument(describe_unknown("option", name), f"options are {', '.join(OPTIONS)}")
         if kind is not None and kind not in option.of and value is not None:
             raise InvalidArgument(f"option {name} is for {option.of[0]}s", _WHY_NOT[kind])
         if not option.kind.fits(value):

@@ -1,12 +1,22 @@
-"""The broker's error messages that clients parse. Released programs rely on them, so they must not change."""
+"""The broker's error messages and reasons that clients parse. Released programs rely on them, so they must not change.
+
+A client that needs to know something new gets a field for it, and not another text.
+"""
 
 from __future__ import annotations
 
 import re
 from typing import Final, NamedTuple
 
+from ..common.errors import shown
+from .job_status import PARENT_FAILED, JobStatus
+
 MESSAGES: Final = "messages"
 BYTES: Final = "bytes"
+QUEUE_OR_TOPIC: Final = "queue or topic"
+CANCELLED: Final = "it was cancelled"  # The reason of a job that a client has cancelled.
+_TOO_OFTEN: Final = " too often"
+FAILED_TOO_OFTEN: Final = f"it failed{_TOO_OFTEN}"  # The reason of a message whose consumers have reported failures.
 
 
 class Fullness(NamedTuple):
@@ -24,3 +34,43 @@ class Fullness(NamedTuple):
 def parse_fullness(message: str) -> Fullness | None:
     found = re.search(r" holds (\d+) of at most (\d+) (\w+): no room for (\d+)", message)
     return None if found is None else Fullness(int(found[1]), int(found[2]), found[3], int(found[4]))
+
+
+def describe_missing(noun: str, name: str) -> str:
+    return f"there is no {noun} {name!r}"
+
+
+def parse_missing(message: str) -> tuple[str, str] | None:
+    """Return the noun and the name in a message from `describe_missing`, or None for any other message."""
+    found = re.fullmatch(rf"there is no ({QUEUE_OR_TOPIC}|table|schedule|user|role) '([^']+)'", message)
+    return None if found is None else (found[1], found[2])
+
+
+def is_queue_missing(message: str) -> bool:
+    return message.startswith("there is no queue")
+
+
+def describe_unknown(noun: str, name: object) -> str:
+    """Return the message about an unknown "argument" or "option"."""
+    return f"unknown {noun} {shown(name)}"
+
+
+def describe_loss(cause: str) -> str:
+    """Return the reason of a message that is dead because its consumers kept vanishing."""
+    return cause + _TOO_OFTEN
+
+
+def is_loss(reason: str) -> bool:
+    return reason.endswith(_TOO_OFTEN) and reason != FAILED_TOO_OFTEN
+
+
+def cause_of(queue: str, offset: int, status: str) -> str:
+    """Describe a parent that has not succeeded, for `ParentEnd.cause`. Return "" if `queue` is empty."""
+    verb = {JobStatus.DEAD: "is", JobStatus.EXPIRED: "has"}.get(JobStatus(status), "was")
+    return queue and f"{queue}/{offset} {verb} {status}"
+
+
+def parse_cause(reason: str) -> str | None:
+    """Return the id of the parent in the reason of a job that was cancelled with a text from `cause_of`."""
+    found = re.match(rf"{PARENT_FAILED}: (\S+/\d+) (?:is|was|has) ", reason)
+    return found and found[1]

@@ -26,6 +26,7 @@ from ...protocol.access import (
     Grant,
     rights_on,
 )
+from ...protocol.refusal_texts import describe_missing
 from ...protocol.version import RIGHTS_PROTOCOL, TASKS_PROTOCOL
 from ..state.access import NODE_USER, AccessTable, Key, User
 from ..state.sessions import Body
@@ -56,7 +57,7 @@ def user_of(state: State, name: str) -> User:
     """Return the user with the given name, or raise NotFound."""
     user = table_of(state).find(name)
     if user is None:
-        raise NotFound(f"there is no user {name!r}", "look at the list of users for the name")
+        raise NotFound(describe_missing("user", name), "look at the list of users for the name")
     return user
 
 
@@ -95,7 +96,9 @@ def set_user(state: State, entry: Entry, command: cmd.SetUser) -> Body:
     if command.roles is not None:
         for role in command.roles:
             if access.grants_of_role(role) is None:
-                raise NotFound(f"there is no role {role!r}", f"roles are {', '.join([*ROLES, *sorted(access.roles)])}")
+                raise NotFound(
+                    describe_missing("role", role), f"roles are {', '.join([*ROLES, *sorted(access.roles)])}"
+                )
         user = user._replace(roles=tuple(dict.fromkeys(command.roles)))
     if command.disabled is not None:
         user = user._replace(disabled=command.disabled)
@@ -177,7 +180,7 @@ def remove_role(state: State, entry: Entry, command: cmd.RemoveRole) -> Body:
     access, name = table_of(state), command.name
     _check_not_built_in(name)
     if name not in access.roles:
-        raise NotFound(f"there is no role {name!r}", "look at the list of roles for the name")
+        raise NotFound(describe_missing("role", name), "look at the list of roles for the name")
     state.access = replace(
         access,
         users={

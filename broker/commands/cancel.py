@@ -11,6 +11,7 @@ from ...common.errors import InvalidArgument, NotFound
 from ...peers import commands as cmd
 from ...peers.entry import Entry
 from ...protocol.job_status import JobStatus
+from ...protocol.refusal_texts import CANCELLED
 from ..queues.message_ranges import Span
 from ..queues.queue import Queue
 from ..queues.ranges import RangeSet
@@ -39,7 +40,7 @@ def cancel(state: State, entry: Entry, command: cmd.Cancel) -> Body:
         raise InvalidArgument(
             f"job {queue.name}/{first} has ended already ({status})", "only a job that has not ended can be cancelled"
         )
-    count = cancel_range(state, queue, first, end, "it was cancelled", keeps_messages=True)
+    count = cancel_range(state, queue, first, end, CANCELLED, keeps_messages=True)
     return {"status": JobStatus.CANCELLED, "cancelled": count}
 
 

@@ -9,6 +9,7 @@ from ...common.errors import LeaseLost
 from ...peers import commands as cmd
 from ...peers.entry import Entry
 from ...protocol.queue_options import QUEUE
+from ...protocol.refusal_texts import FAILED_TOO_OFTEN
 from ...protocol.version import TASKS_PROTOCOL
 from ...protocol.wire import unpack_payload
 from ..queues import job_records
@@ -186,7 +187,7 @@ def nack(state: State, entry: Entry, command: cmd.Nack) -> Body:
     queue, group, taken = take_from_lease(state, entry, command.lease, command.ranges, runs=command.runs)
     record_runs(queue, taken, command.runs, holder)
     error = _error(entry, command.has_error)
-    reason = FailureReason("it failed too often", job_records.NACKED, holder, command.reason, error).shared_by(taken)
+    reason = FailureReason(FAILED_TOO_OFTEN, job_records.NACKED, holder, command.reason, error).shared_by(taken)
     return {"dead": fail(state, queue, group, taken, command.delay_ms, reason)}
 
 

@@ -19,9 +19,10 @@ from ...peers.entry import Entry
 from ...protocol.incarnations import INCARNATIONS
 from ...protocol.job_status import PARENT_FAILED, JobStatus
 from ...protocol.queue_options import QUEUE
+from ...protocol.refusal_texts import cause_of
 from ...protocol.version import LONG_LIFE_PROTOCOL
 from ..queues.consumer_group import Group
-from ..queues.dependents import ParentEnd, WaitingBatch, cause_of
+from ..queues.dependents import ParentEnd, WaitingBatch
 from ..queues.message_ranges import AWAITING_PARENTS, READY, Outcome, PendingRange, parents_in
 from ..queues.queue import Queue
 from ..state.sessions import Body

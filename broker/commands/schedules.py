@@ -13,6 +13,7 @@ from ...peers.entry import Entry
 from ...protocol.access import PUSH, rights_on
 from ...protocol.headers import DUE, SCHEDULE
 from ...protocol.queue_options import QUEUE
+from ...protocol.refusal_texts import describe_missing
 from ...protocol.version import LONG_LIFE_PROTOCOL, RIGHTS_PROTOCOL
 from ..queues.submitters import submitter_of
 from ..state.access import AccessTable
@@ -28,7 +29,7 @@ def schedule_of(state: State, name: str) -> Schedule:
     """Return the schedule with the given name, or raise NotFound."""
     schedule = state.schedules.by_name.get(name)
     if schedule is None:
-        raise NotFound(f"there is no schedule {name!r}", "look at the list of schedules for its name")
+        raise NotFound(describe_missing("schedule", name), "look at the list of schedules for its name")
     return schedule
 
 

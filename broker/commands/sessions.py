@@ -10,6 +10,7 @@ from collections import Counter
 from ...common.errors import ERRORS, SessionExpired
 from ...peers import commands as cmd
 from ...peers.entry import Entry
+from ...protocol.refusal_texts import describe_loss
 from ..queues.consumer_group import Group
 from ..queues.job_records import EXPIRED
 from ..queues.leases import Lease
@@ -136,7 +137,7 @@ def fail_leases(state: State, session: Session | None, leases: list[Lease], caus
             if group.suspects is not None:
                 (span,) = taken
                 taken = [span._replace(failures=max(span.failures, group.suspects.deaths(span.first, span.end)))]
-            fail(state, queue, group, taken, None, FailureReason(f"{cause} too often", EXPIRED, holder, cause))
+            fail(state, queue, group, taken, None, FailureReason(describe_loss(cause), EXPIRED, holder, cause))
             continue
         reason = FailureReason("", EXPIRED, holder, f"{cause}. It had other messages, too, so this is no failure")
         for span in taken:

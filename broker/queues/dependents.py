@@ -12,6 +12,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from ...protocol.job_status import JobStatus
+from ...protocol.refusal_texts import cause_of
 from ..rows.cells import AWAITED, Key, PersistentMap
 from ..rows.row_store import RowStore
 from .range_index import Range, RangeIndex
@@ -44,12 +45,6 @@ class ParentEnd(NamedTuple):
     ended: int
     failed: bool
     cause: str = ""  # From format 9 on.
-
-
-def cause_of(queue: str, offset: int, status: str) -> str:
-    """Describe a parent that has not succeeded, for `ParentEnd.cause`. Return "" if `queue` is empty."""
-    verb = {JobStatus.DEAD: "is", JobStatus.EXPIRED: "has"}.get(JobStatus(status), "was")
-    return queue and f"{queue}/{offset} {verb} {status}"
 
 
 class AwaitedRange(NamedTuple):

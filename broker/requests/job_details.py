@@ -25,9 +25,9 @@ from ...protocol.job_status import PARENT_FAILED, JobStatus
 from ...protocol.large_values import inline_size, is_stub
 from ...protocol.limits import ERROR_KEPT_MAX
 from ...protocol.message_options import OF_TASKS
+from ...protocol.refusal_texts import cause_of
 from ...protocol.wire import pack_payload
 from ..commands.endings import holder_of
-from ..queues.dependents import cause_of
 from ..queues.message_ranges import Extent, JobRecord, Outcome
 from ..queues.queue import Queue
 from ..state.access import Caller

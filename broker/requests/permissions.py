@@ -35,6 +35,7 @@ from ...protocol.message_options import PROPERTIES
 from ...protocol.notices import NOTICES
 from ...protocol.operations import LEASE_OPS, OPERATIONS, NamedQueue
 from ...protocol.queue_options import TABLE
+from ...protocol.refusal_texts import describe_missing
 from ...protocol.version import RIGHTS_PROTOCOL
 from ..commands.delivery import lost
 from ..commands.publish import holder_of
@@ -230,7 +231,7 @@ def _check_schedule(state: State, caller: Caller, op: str, args: Args) -> None:
     schedule = schedule_of(state, args["name"])
     on, rule = caller.on(schedule.queue), OPERATIONS[op].rule
     if SEE not in on:
-        raise NotFound(f"there is no schedule {schedule.name!r}", "look at the list of schedules for its name")
+        raise NotFound(describe_missing("schedule", schedule.name), "look at the list of schedules for its name")
     if rule.rights.isdisjoint(on) and not (rule.own in on and schedule.user == caller.user):
         raise _denied(state, caller, op, NamedQueue(schedule.queue, rule.rights, rule.own))
 

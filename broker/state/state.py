@@ -26,6 +26,7 @@ from ...peers.node_address import Address
 from ...protocol.job_status import JobStatus
 from ...protocol.large_values import is_stub
 from ...protocol.queue_options import QUEUE, Options
+from ...protocol.refusal_texts import QUEUE_OR_TOPIC, describe_missing
 from ...protocol.version import LONG_LIFE_PROTOCOL, RESULTS_PROTOCOL, STEPS_PROTOCOL, TASKS_PROTOCOL
 from ..queues.consumer_group import Group
 from ..queues.dependents import ParentEnd
@@ -165,7 +166,7 @@ class State(Meter):
             if name in self.tables:
                 raise InvalidArgument(f"{name} is a table", "it has rows, and no messages")
             raise NotFound(
-                f"there is no queue or topic {name!r}",
+                describe_missing(QUEUE_OR_TOPIC, name),
                 "create it first, or start its pool, which creates the queue; or look at the list for its name",
             )
         return queue
@@ -207,7 +208,9 @@ class State(Meter):
         if name not in self.tables:
             if name in self.queues:
                 raise InvalidArgument(f"{name} is a {self.queues.named[name].kind} and has no rows", "name a table")
-            raise NotFound(f"there is no table {name!r}", "create it first, or look at the list of tables for its name")
+            raise NotFound(
+                describe_missing("table", name), "create it first, or look at the list of tables for its name"
+            )
         return self.tables[name]
 
     def new_table(self, name: str, options: Options, user: int = 0) -> Table:

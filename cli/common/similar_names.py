@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import shlex
 from difflib import get_close_matches
 from typing import Final
@@ -12,9 +11,8 @@ import click
 from ...common.errors import NotFound, PenstockError
 from ...protocol.access import DEAD_SUFFIX
 from ...protocol.headers import COMMAND, FUNCTION
+from ...protocol.refusal_texts import QUEUE_OR_TOPIC, parse_missing
 
-# Matches the broker's NotFound message, and captures the type and the name of the missing object.
-MISSING: Final = re.compile(r"there is no (queue or topic|table|schedule|user|role) '([^']+)'")
 # The object types that each command group works on.
 KINDS: Final = {"queue": ["queue"], "job": ["queue"], "topic": ["topic"], "group": ["topic"]}
 # For a missing object of these types, the hint suggests `penstock TYPE create NAME`.
@@ -28,11 +26,11 @@ def corrected(error: NotFound, context: click.Context) -> NotFound:
 
     If `error` is not about a missing name, it is returned unchanged.
     """
-    if (found := MISSING.fullmatch(error.message)) is None:
+    if (found := parse_missing(error.message)) is None:
         return error
-    noun, name = found.groups()
+    noun, name = found
     group = context.command_path.split()[1]
-    kinds = KINDS.get(group, ["queue", "topic"]) if noun == "queue or topic" else [noun]
+    kinds = KINDS.get(group, ["queue", "topic"]) if noun == QUEUE_OR_TOPIC else [noun]
     message = f"there is no {' or '.join(kinds)} {name!r}"
     hint = f"see {' and '.join(f'`penstock {kind} list`' for kind in kinds)}"
     try:

@@ -18,6 +18,7 @@ from ...protocol.headers import ONLY_TASK
 from ...protocol.limits import DEMAND_MAX, ITEMS_MAX, RETRY_MAX, STATUSES_MAX
 from ...protocol.operations import NEWEST, OLDEST
 from ...protocol.queue_options import OPTIONS, QUEUE, changeable, option_named, option_text
+from ...protocol.refusal_texts import describe_unknown
 from .. import types
 from ..session.request import Request
 from ..types.checks import how_many
@@ -108,7 +109,7 @@ def _change_with(newer: str, op: str, name: str, **args: Any) -> Steps[types.Que
     try:
         return (yield from change(op, name, **args))
     except InvalidArgument as error:
-        if error.message != f"unknown argument {newer!r}":
+        if error.message != describe_unknown("argument", newer):
             raise
     del args[newer]
     return (yield from change(op, name, **args))

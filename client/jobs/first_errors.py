@@ -9,14 +9,14 @@ from typing import Any, Final, NamedTuple
 from ...common.errors import InvalidArgument, NotFound, PermissionDenied
 from ...protocol.headers import BUNDLED, TARGET, pool_option, without_suffix
 from ...protocol.incarnations import INCARNATIONS
-from ...protocol.job_status import PARENT_FAILED, JobStatus
+from ...protocol.job_status import JobStatus
+from ...protocol.refusal_texts import parse_cause
 from ..connection.queue_ref import QueueRef
 from ..connection.steps import Steps
 from ..session.request import Request
 from ..types.job_errors import job_failed
 from ..types.job_ids import parse_id
 
-_CAUSE: Final = re.compile(rf"{PARENT_FAILED}: (\S+/\d+) (?:is|was|has) ")
 _FRAME: Final = re.compile(r'^  File ".*", line \d+, in (\S+)$', re.MULTILINE)
 KNOWN_MAX: Final = 10_000
 
@@ -37,8 +37,7 @@ class FirstError(NamedTuple):
 
 def failed_parent(status: str, reason: str | None) -> str | None:
     """Return the id of the parent whose failure has cancelled a job, or None for any other job."""
-    found = _CAUSE.match(reason or "") if status == JobStatus.CANCELLED else None
-    return found and found[1]
+    return parse_cause(reason or "") if status == JobStatus.CANCELLED else None
 
 
 def info_of(id: str, child: Mapping[str, Any] | None = None) -> Steps[dict[str, Any] | None]:

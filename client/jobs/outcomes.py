@@ -10,6 +10,7 @@ from ...protocol import values, wire
 from ...protocol.headers import FROM_PARENTS
 from ...protocol.job_status import PARENT_FAILED, JobStatus, status_in
 from ...protocol.large_values import MARK, MARK_AT
+from ...protocol.refusal_texts import CANCELLED
 from ..connection.steps import Steps
 from ..large.stubs import whole
 from ..session.request import Request
@@ -19,7 +20,6 @@ from ..types.job_ids import parse_id
 from . import other_code
 from .first_errors import FirstError, failed_parent, first_error, info_of
 
-REASON_OF_CANCEL = "it was cancelled"  # the broker's reason when a client has cancelled the job
 NOT_KEPT = "it was purged or forgotten, or it ended longer ago than the result_ttl of its queue"
 PARK_MS = 20_000  # the longest that one request waits at the broker; after that the client repeats it
 # Looking up a member of an enumeration is too slow to do for every job.
@@ -99,7 +99,7 @@ class JobOutcome:
             case JobStatus.CANCELLED if self._first is not None:
                 return self._after(*self._first)
             case JobStatus.CANCELLED:
-                why = "" if self.reason == REASON_OF_CANCEL else self.reason or ""
+                why = "" if self.reason == CANCELLED else self.reason or ""
                 return JobCancelled(f"job {self.id} was cancelled", why)
             case JobStatus.EXPIRED if self.reason:
                 return JobCancelled(f"job {self.id} expired", self.reason)

@@ -38,6 +38,7 @@ from ...common.errors import (
 from ...protocol import wire
 from ...protocol.incarnations import INCARNATIONS, INCARNATIONS_REVISION
 from ...protocol.large_values import VALUES_REVISION, WITH_STUBS
+from ...protocol.refusal_texts import describe_unknown
 from ...protocol.users.addresses import Address
 from .error_messages import with_python_names
 from .failure_detector import SILENCE_MS, FailureDetector, Next
@@ -620,7 +621,7 @@ def _explained(error: PenstockError) -> PenstockError:
     """Return a broker's error, or a clearer error if the broker is too old to know the options of fair queues."""
     if error.code == "InvalidArgument":
         for name in ("tenant", "fair_by", "max_leased_per_tenant"):
-            if error.message.endswith((f"unknown argument {name!r}", f"unknown option {name!r}")):
+            if error.message.endswith((describe_unknown("argument", name), describe_unknown("option", name))):
                 return InvalidArgument(
                     f"the broker does not know the option {name}",
                     "upgrade all its nodes to Penstock 0.4.0 or later, or to 0.5.0 for a search",

@@ -18,6 +18,7 @@ from typing import Any
 from ...common.errors import CommandFailed, InvalidArgument, JobFailed
 from ...protocol import values
 from ...protocol.limits import REASON_KEPT_MAX
+from ...protocol.refusal_texts import is_loss
 
 ERROR_MAX = 62_000  # the most bytes in a packed error; the broker does not store errors above 64 KiB
 # The most bytes for an error's message and for its exception arguments. The traceback gets the rest of ERROR_MAX.
@@ -153,7 +154,7 @@ def kind_of(data: bytes | None) -> str:
 def is_crash(data: bytes | None, reason: str | None) -> bool:
     """Return whether a job is dead because its worker process or its whole pool was lost."""
     if not data:  # A lost pool reports no error. The broker then says, for example, "its lease ended too often".
-        return reason is not None and reason.endswith(" too often") and reason != "it failed too often"
+        return reason is not None and is_loss(reason)
     error = values.unpack(data)
     # An exception of the user's may have the same name, but its traceback starts with other words.
     return kind_of(data) == "WorkerDied" and str(error.get("traceback")).startswith("WorkerDied")

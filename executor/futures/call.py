@@ -12,11 +12,12 @@ from typing import Any, NamedTuple, Protocol
 from ...capture.objects import namesakes
 from ...client.connection.connection import Connection
 from ...client.jobs.inputs import Source
-from ...client.jobs.outcomes import REASON_OF_CANCEL, JobOutcome, Unpacker
+from ...client.jobs.outcomes import JobOutcome, Unpacker
 from ...client.messages.receipt import Receipt
 from ...common.errors import PenstockError
 from ...common.warnings import warn_once
 from ...protocol.job_status import JobStatus
+from ...protocol.refusal_texts import CANCELLED
 from ..client_access import first_error_of, incarnation_of, set_unpacker
 from .loading import ResultLoader, exception_of
 
@@ -162,8 +163,8 @@ class Call(Sample):
         if (refusals := self.reader.refusals) and (cause := first_error_of(outcome)) and cause.id in refusals:
             self.fail(refusals[cause.id])
             return
-        is_cancelled = outcome.status == JobStatus.CANCELLED and outcome.reason == REASON_OF_CANCEL
-        if is_cancelled or (first is not None and first.reason == REASON_OF_CANCEL):
+        is_cancelled = outcome.status == JobStatus.CANCELLED and outcome.reason == CANCELLED
+        if is_cancelled or (first is not None and first.reason == CANCELLED):
             self.end_cancelled()
             return
         if self.unpack is not None:

@@ -1,0 +1,84 @@
+"""Tracks the subprocesses and threads that a coroutine's attempt starts, because cancelling it does not stop them."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import threading
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
+from contextvars import ContextVar
+from functools import cache, wraps
+from typing import Any
+
+from ..process.process_table import GONE, freeze
+
+
+class AttemptWork:
+    """What one attempt has started. Create it in the attempt's asyncio task."""
+
+    def __init__(self) -> None:
+        self._processes: list[subprocess.Popen[Any]] = []
+        self._threads: list[threading.Thread] = []
+        self._calls: set[Future[Any]] = set()  # The unfinished calls in thread pools, as from `asyncio.to_thread`.
+        _watch()
+        _current.set(self)
+
+    @property
+    def has_threads(self) -> bool:
+        return bool(self._calls) or any(thread.is_alive() for thread in self._threads)
+
+    def kill_subprocesses(self) -> None:
+        """Kill the subprocesses and their descendants, except for those that are in a session of their own."""
+        for process in [each for each in self._processes if each.returncode is None]:
+            with suppress(*GONE):
+                if os.getsid(process.pid) != os.getsid(0):
+                    continue
+            for pid in freeze(process.pid):
+                with suppress(*GONE):
+                    os.kill(pid, signal.SIGKILL if os.getsid(pid) == os.getsid(0) else signal.SIGCONT)
+
+
+_current: ContextVar[AttemptWork | None] = ContextVar("penstock-attempt-work", default=None)
+
+
+def _call_for(work: AttemptWork | None, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    token = _current.set(work)
+    try:
+        return function(*args, **kwargs)
+    finally:
+        _current.reset(token)
+
+
+@cache
+def _watch() -> None:
+    """Wrap the methods that start work. Audit events cannot replace that, since they name no process or thread."""
+    create, start, submit = subprocess.Popen.__init__, threading.Thread.start, ThreadPoolExecutor.submit
+
+    @wraps(create)
+    def create_process(self: subprocess.Popen[Any], /, *args: Any, **kwargs: Any) -> None:
+        create(self, *args, **kwargs)
+        if (work := _current.get()) is not None:
+            work._processes.append(self)
+
+    @wraps(start)
+    def start_thread(self: threading.Thread) -> None:
+        start(self)
+        if (work := _current.get()) is not None:
+            work._threads.append(self)
+
+    @wraps(submit)
+    def submit_call(self: ThreadPoolExecutor, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+        if (work := _current.get()) is None:
+            return submit(self, function, *args, **kwargs)
+        # The pool's threads serve all attempts, so only the call belongs to this one.
+        future = _call_for(None, submit, self, _call_for, work, function, *args, **kwargs)
+        work._calls.add(future)
+        future.add_done_callback(work._calls.discard)
+        return future
+
+    setattr(subprocess.Popen, "__init__", create_process)  # noqa: B010
+    setattr(threading.Thread, "start", start_thread)  # noqa: B010
+    setattr(ThreadPoolExecutor, "submit", submit_call)  # noqa: B010
