@@ -87,7 +87,7 @@ class Defaults:
         if is_new:
             try:
                 client = connect(**{"retry_for": RETRY_FOR, **settings})
-                client._connection.is_impatient = True
+                _make_impatient(client, settings)
                 connecting.set_result(client)
             except BaseException as error:
                 connecting.set_exception(error)
@@ -132,6 +132,11 @@ class Defaults:
 defaults: Final = Defaults()
 
 
+def _make_impatient(client: Client | AsyncClient, settings: Mapping[str, Any]) -> None:
+    """Let submissions fail soon in an outage. A program that waits for a result is in no such hurry."""
+    client._connection.is_impatient, client._connection.has_patient_waits = True, "retry_for" not in settings
+
+
 def _is_broken(connecting: Future[Any] | asyncio.Future[Any]) -> bool:
     if not connecting.done():
         return False
@@ -160,7 +165,7 @@ async def _kept_open(settings: Mapping[str, Any] | Client) -> AsyncGenerator[Asy
         client = AsyncClient(AsyncConnection(its._endpoints, its._hello, its.retry_for_ms, its.credentials))
     else:
         client = await connect_async(**{"retry_for": RETRY_FOR, **settings})
-        client._connection.is_impatient = True
+        _make_impatient(client, settings)
     try:
         yield client
     finally:

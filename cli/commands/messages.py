@@ -132,6 +132,7 @@ def pull(
         client.consumer(name, group=group, start=start, lease=lease, prefetch=0) as consumer,
     ):
         consumer._unprotect()  # Messages stay unsettled on purpose, and are not to blame if printing fails.
+        consumer._prefetcher.awaits_arrivals = True
         signals = stop_by_signal(consumer.stop)  # After a signal, closing the consumer releases its messages.
         for messages in _batches(consumer, number, wait):
             for message in messages:

@@ -65,6 +65,7 @@ class BaseConnection(ABC):
         self.retry_for_ms = retry_for_ms
         # if true, a connected broker that does not reply times out as fast as an unreachable broker
         self.is_impatient = False
+        self.has_patient_waits = False  # Whether a wait for a result outlasts LONG_OUTAGE_MS despite `retry_for`.
         self.staleness: Staleness | None = None  # how old the data of the latest read with `consistency="local"` was
         # The highest log index at which this client has read or written a table. Later reads must not return older
         # data.
@@ -163,7 +164,10 @@ class BaseConnection(ABC):
         """Give a request a deadline, so that its caller cannot wait forever."""
         if not self.is_impatient and isinstance(request, PatientRequest):
             return
-        patience_ms = self.retry_for_ms + (IMPATIENT_SLACK_MS if self.is_impatient else CALL_SLACK_MS)
+        if self.has_patient_waits and request.wait_ms and not request.counted:
+            request.outage_ms = LONG_OUTAGE_MS
+        slack_ms = IMPATIENT_SLACK_MS if self.is_impatient else CALL_SLACK_MS
+        patience_ms = max(self.retry_for_ms, request.outage_ms) + slack_ms
         if not 0 < request.patience_ms < patience_ms:
             request.patience_ms = patience_ms
         limit_ms = self.now_ms() + request.wait_ms + request.patience_ms

@@ -64,7 +64,8 @@ def _call(
                 hint = (yield from why_late(queue, offset)) if status in UNFINISHED else hint
             if not keep:
                 yield from _give_up(job_args)
-                hint += "; the job will not continue: use a longer timeout, or keep=True"
+                why = "" if hint == "wait longer" else f"{hint}; "
+                hint = f"{why}the job will not continue: use a longer timeout, or keep=True"
             late = f"within {deadline.timeout_s:g} s"
             raise Timeout(f"job {queue}/{offset} is {status} and did not end {late}", hint)
         wait_ms = deadline.wait_ms(PARK_MS)

@@ -56,6 +56,9 @@ class Pull(Request):
 class Prefetcher:
     """Requests messages ahead of time for one consumer, buffers them, and renews their leases."""
 
+    # Whether a wait outlasts its timeout while a delivery is arriving, so that the queue does not look empty.
+    awaits_arrivals = False
+
     def __init__(
         self,
         consumer: DeliveryOwner,
@@ -176,6 +179,12 @@ class Prefetcher:
         """After a timeout, end the open pulls and wait briefly, since a reply with messages may be on its way."""
         self._end_pulls()
         yield Wait(lambda: ready() or not self.pulling, ANSWER_S)
+        if self.awaits_arrivals and self._is_arriving():
+            yield Wait(lambda: ready() or not self._is_arriving())
+
+    def _is_arriving(self) -> bool:
+        with self._connection.lock:
+            return self.pulling and any(pull.lease is not None for pull in self._pulls)
 
     def take(self, limit: int) -> list[Any]:
         """Remove and return up to `limit` messages from the buffer."""

@@ -21,6 +21,7 @@ class Request:
         wait_ms: How long the request may wait at the broker.
         deadline_ms: When the request fails with Timeout. A large transfer can postpone it if there is `patience_ms`.
         patience_ms: How long the reply may be overdue while no data moves, or 0.
+        outage_ms: How long the request outlasts an outage, if that is longer than the session's `retry_for`.
         last_ms: The caller's own deadline, which nothing postpones, or None.
         single: If true, the request fails instead of being repeated when its connection is lost.
         then: A callback that runs once when the request is done, in the thread that received the reply.
@@ -29,8 +30,8 @@ class Request:
 
     __slots__ = (
         "__weakref__", "args", "asked_ms", "body", "counted", "data", "deadline_ms", "done", "error", "frames",
-        "last_ms", "link", "op", "orphaned", "patience_ms", "payload", "refused_ms", "sent_ms", "sequence", "single",
-        "then", "wait_ms",
+        "last_ms", "link", "op", "orphaned", "outage_ms", "patience_ms", "payload", "refused_ms", "sent_ms", "sequence",
+        "single", "then", "wait_ms",
     )  # fmt: skip
 
     def __init__(
@@ -51,7 +52,7 @@ class Request:
         self.counted = op in COUNTED
         self.wait_ms = wait_ms
         self.deadline_ms = self.last_ms = deadline_ms
-        self.patience_ms = 0
+        self.patience_ms = self.outage_ms = 0
         self.single = single
         self.then = then
         self.orphaned = orphaned

@@ -476,7 +476,7 @@ class Session:
     def _elsewhere(self, request: Request, error: PenstockError, now_ms: int) -> None:
         if request.refused_ms is None:
             request.refused_ms = now_ms
-        if now_ms - request.refused_ms >= self._retry_for_ms and type(request) is not KeptRequest:
+        if now_ms - request.refused_ms >= self._retry_ms_of(request) and type(request) is not KeptRequest:
             self._give_up(request, self._never_served(request, error, now_ms))
         self._why = str(error)
         self._follow(error)
@@ -560,9 +560,9 @@ class Session:
     def _end_unserved(self, now_ms: int) -> None:
         """Fail the requests that have been without a connection for `retry_for`."""
         for request in self._window.unanswered():
-            is_late = now_ms - max(self._lost_ms, request.asked_ms) >= self._retry_for_ms
+            is_late = now_ms - max(self._lost_ms, request.asked_ms) >= self._retry_ms_of(request)
             if is_late and not request.done and type(request) is not KeptRequest:
-                self._give_up(request, self._not_served(request.op))
+                self._give_up(request, self._not_served(request))
 
     @property
     def missing(self) -> str:
@@ -582,8 +582,11 @@ class Session:
             return ""
         return f"{self.missing} for {(now_ms - self._lost_ms) // 1000} s: the client keeps waiting"
 
-    def _not_served(self, op: str) -> PenstockError:
-        waited_s, names = self._retry_for_ms / 1000, ", ".join(self._node_selection.endpoints)
+    def _retry_ms_of(self, request: Request) -> int:
+        return max(self._retry_for_ms, request.outage_ms)
+
+    def _not_served(self, request: Request) -> PenstockError:
+        op, waited_s, names = request.op, self._retry_ms_of(request) / 1000, ", ".join(self._node_selection.endpoints)
         if isinstance(self._unserved, LimitReached):
             # A client that has never connected gets the LimitReached error. Other clients get a retryable Timeout
             # below.

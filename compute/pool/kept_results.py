@@ -19,7 +19,6 @@ from typing import Any
 
 from ...client import Consumer
 from ...client.connection.base_connection import BaseConnection
-from ...client.connection.steps import Steps, Wait
 from ...client.large.parts import has_values
 from ...client.messages import at_exit
 from ...client.messages.ack_batcher import Settlement
@@ -264,16 +263,7 @@ class KeepingPrefetcher(Prefetcher):
     """Renews a lease until its settlements are confirmed, and reclaims it if it has ended."""
 
     _ack_sender: KeepingSender
-
-    def _last_answer(self, ready: Callable[[], bool]) -> Steps[None]:
-        yield from super()._last_answer(ready)
-        # Jobs that are still arriving over a slow link must not make the queue look empty.
-        if self._is_arriving():
-            yield Wait(lambda: ready() or not self._is_arriving())
-
-    def _is_arriving(self) -> bool:
-        with self._connection.lock:
-            return self.pulling and any(pull.lease is not None for pull in self._pulls)
+    awaits_arrivals = True
 
     def lose(self, delivery: Delivery, why: str) -> None:
         if self._ack_sender.can_reclaim:

@@ -54,6 +54,18 @@ def notify(script, sequence, **body):
     script.session.receive(wire.reply(sequence, wire.PROGRESS, body), script.now_ms)
 
 
+def test_a_request_can_outlast_a_longer_outage_than_the_others(script):
+    script.session.retry_for(4_000)
+    usual, waiting = ask(script, "job_status"), ask(script, "job_result", wait_ms=1_000)
+    waiting.outage_ms = 25_000
+    script.lose()
+    for _ in range(24_000 // STEP_MS):
+        script.pass_time(STEP_MS)
+    assert (isinstance(usual.error, Timeout), waiting.done) == (True, False)
+    script.pass_time(2_000)
+    assert "within 25 s" in str(waiting.error)
+
+
 def test_moving_data_keeps_the_connection_but_only_while_it_moves(script):
     request = ask(script, size=MIB, patience_ms=4_500)
     assert wait(script, 100_000, is_moving=True) == 100_000

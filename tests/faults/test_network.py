@@ -205,6 +205,8 @@ def test_a_slow_client_sends_and_receives(links, stack, variables):
         lab.run(1, "send", "scans", 4 * MIB)
         with lab.carrying("polling", 4 * MIB, CLIENT):
             lab.run(CLIENT, "poll", "scans")
+        lab.run(1, "send", "scans", 4 * MIB)
+        lab.hosts[CLIENT].ok("penstock pull scans --ack >pulled")
 
 
 @pytest.mark.long
