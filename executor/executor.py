@@ -509,7 +509,7 @@ class Executor(futures.Executor):
             wait: If true, return only when all futures are done. Otherwise the calls continue in the background, and
                 the program does not exit before they finish.
             cancel_futures: If true, cancel the calls that no pool has leased yet. After Ctrl-C, a private executor also
-                stops its running calls.
+                stops its running calls, unless the program has submitted another call since then.
         """
         self._submitter.shutdown(wait, cancel_futures)
 

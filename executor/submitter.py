@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 import threading
 import weakref
 from collections import deque
@@ -83,6 +84,8 @@ class Submitter:
 
     def submit(self, spec: JobSpec, fn: Any, args: Any, kwargs: Any) -> JobFuture:
         """Submit one call, and return its future."""
+        if self._broker is not None:
+            self._broker.forget_ctrl_c()
         if spec.reuse is None:
             return self._submit(spec, fn, None, None, args, kwargs)
         reached: namesakes.Reached = {}
@@ -106,6 +109,8 @@ class Submitter:
 
         `is_ready` says that all items already exist, so that taking one cannot change an earlier one.
         """
+        if self._broker is not None:
+            self._broker.forget_ctrl_c()
         prepared = None
         if buffersize is None and (spec.source is None or self._broker is not None):
             prepared = self.call_maker().prepare(fn if spec.source is None else TaskAccess(spec).local_call(fn)[0])
@@ -258,12 +263,20 @@ class Submitter:
     def shutdown(self, wait: bool = True, cancels: bool = False) -> None:
         """Stop accepting calls, and release everything once all calls have finished."""
         self.refuse_calls()
+        count = (
+            sum(len(reader.pending()) for reader in self.readers.values()) if self._broker and (wait or cancels) else 0
+        )
+        is_interrupted = count > 0 and self._broker is not None and self._broker.has_seen_ctrl_c()
         if cancels:
-            stops = self._broker is not None and self._broker.has_seen_ctrl_c()
             for reader in self.readers.values():
-                if stops:
+                if is_interrupted:
                     reader.let_calls_save()
-                reader.withdraw_all(running=stops)
+                reader.withdraw_all(running=is_interrupted)
+        elif is_interrupted:
+            sys.stderr.write(
+                f"penstock: Ctrl-C was caught, so the executor waits for {count} unfinished call{'s' * (count > 1)}. "
+                "Press Ctrl-C again to stop.\n"
+            )
         if wait:
             self._finish()
         else:

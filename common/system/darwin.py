@@ -146,6 +146,9 @@ def pid_space() -> str:
 # -- processes --------------------------------------------------------------------------------------------------------
 
 
+_leaders: Final[set[int]] = set()
+
+
 def die_with_parent(parent: int | None = None) -> None:
     # A task that holds the GIL delays this thread.
     found = os.getppid()
@@ -155,7 +158,7 @@ def die_with_parent(parent: int | None = None) -> None:
     def watch() -> None:
         while os.getppid() == found:
             time.sleep(_LOOK_S)
-        os.kill(os.getpid(), signal.SIGKILL)
+        (os.killpg if os.getpid() in _leaders else os.kill)(os.getpid(), signal.SIGKILL)
 
     # The thread inherits the mask, so it never takes a signal that is meant for the main thread.
     before = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
@@ -163,6 +166,11 @@ def die_with_parent(parent: int | None = None) -> None:
         threading.Thread(target=watch, name="penstock parent", daemon=True).start()
     finally:
         signal.pthread_sigmask(signal.SIG_SETMASK, before)
+
+
+def take_group_along() -> None:
+    # This covers only the exit of the parent. In all other cases, the parent kills the group.
+    _leaders.add(os.getpid())
 
 
 def signal_parent_exit(number: int) -> bool:

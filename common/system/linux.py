@@ -181,6 +181,24 @@ def die_with_parent(parent: int | None = None) -> None:
         os._exit(1)
 
 
+def take_group_along() -> None:
+    """Have the process group that this process leads killed when this process ends, even by SIGKILL."""
+    import fcntl
+
+    # When one end of a pipe is closed, the kernel signals the owner of the other end. Either end may be closed first.
+    ends = [*os.pipe()]
+    for end in ends:
+        fcntl.fcntl(end, fcntl.F_SETOWN, -os.getpid())
+        fcntl.fcntl(end, fcntl.F_SETSIG, signal.SIGKILL)
+        fcntl.fcntl(end, fcntl.F_SETFL, os.O_ASYNC)
+
+    def close_copies() -> None:
+        while ends:
+            os.close(ends.pop())
+
+    os.register_at_fork(after_in_child=close_copies)
+
+
 def signal_parent_exit(number: int) -> bool:
     """Have this signal sent when the parent, or one of its threads, exits. Return false if that is not possible."""
     return not _libc().prctl(_PR_SET_PDEATHSIG, number, 0, 0, 0)

@@ -217,9 +217,7 @@ class Supervisor:
         try:
             self._add_workers()
             while not (self._stops or self._error or self._is_retiring or self._time_is_over()):
-                self._turn()
-                self._dispatcher.dispatch()
-                self._write_state()
+                self._step()
             self._finish_running()
             self._interrupt_running()
             self._deliver()
@@ -240,6 +238,12 @@ class Supervisor:
                     self._worlds.close(at_once=False)  # MPI ranks run all their exit handlers, as under mpiexec.
                 self._output.close()
         return self._error
+
+    def _step(self) -> None:
+        self._turn()
+        if not self._error:  # A worker that could not be replaced is missing, so it must not get jobs.
+            self._dispatcher.dispatch()
+        self._write_state()
 
     def _time_is_over(self) -> bool:
         """Return whether the pool has no time left to start a job, or has reached its idle timeout."""
@@ -408,9 +412,7 @@ class Supervisor:
             again = "; Ctrl-C again, or a second SIGTERM, kills them now" if self._stops else ""
             log.info("stopping: running jobs may end within %.0f s%s", self._deadline_s - time.monotonic(), again)
         while self._dispatcher.running and time.monotonic() < self._deadline_s and self._stops < 2 and not self._error:
-            self._turn()
-            self._dispatcher.dispatch()
-            self._write_state()
+            self._step()
         if self._dispatcher.running and self._stops >= 2 and time.monotonic() < self._deadline_s:
             log.info("stopping at once: the running jobs go back to their queues")
 
@@ -433,9 +435,7 @@ class Supervisor:
         while (
             self._source.has_undelivered and time.monotonic() < self._deadline_s and self._stops < 2 and not self._error
         ):
-            self._turn()
-            self._dispatcher.dispatch()
-            self._write_state()
+            self._step()
 
     def _close(self) -> None:
         at_once = bool(self._dispatcher.running or self._error)

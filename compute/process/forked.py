@@ -15,6 +15,7 @@ import signal
 import socket
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -100,6 +101,9 @@ def fork_ahead(title: str, load: Callable[[], Main], closes: Iterable[int] = ())
         _waiting.append(ForkedProcess(title, pid, ours))
         return
     os.setsid()
+    vars(threading.current_thread())["_native_id"] = (
+        threading.get_native_id()
+    )  # Python 3.11 keeps the id of the parent.
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
     system.die_with_parent(parent)
     system.set_command_line(["penstock", title])

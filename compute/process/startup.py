@@ -16,8 +16,8 @@ from .resources import cores_of
 from .threads import NUMBA_VARIABLE, THREAD_VARIABLES
 
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3  # Constants from glibc's malloc.h.
-# The signals with which Slurm or PBS warns that the time of the batch job is nearly up.
-NOTICES = frozenset({signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2})
+# Ctrl-C, and the signals with which Slurm or PBS warns that the time of the batch job is nearly up.
+NOTICES = frozenset({signal.SIGTERM, signal.SIGINT, signal.SIGUSR1, signal.SIGUSR2})
 # Users may choose these signals as such a warning too. Workers survive them, but their subprocesses may stop early.
 WARNINGS = (signal.SIGINT, signal.SIGUSR1, signal.SIGUSR2, signal.SIGURG)
 Handler = Callable[[int, FrameType | None], None]
@@ -26,14 +26,16 @@ Handler = Callable[[int, FrameType | None], None]
 def prepare_process(stack_file: Path, notice: Handler, note: Handler, parent: int | None = None) -> None:
     """Set up an MPI rank or a worker process.
 
-    The process exits with its parent, prints whole lines, and keeps freed memory. It ignores Ctrl-C and the signals of
-    batch systems, because the supervisor also receives them and shuts this process down cleanly. The handler
-    `note` learns of the signals of batch systems.
+    The process exits with its parent, and its subprocesses exit with it. It prints whole lines, and keeps freed memory.
+    It ignores Ctrl-C and the signals of batch systems, because the supervisor also receives them and shuts this process
+    down cleanly. The handler `note` learns of these signals.
 
     If the process crashes with a signal such as SIGSEGV, or receives STACK_SIGNAL, it dumps its Python stack to
     `stack_file`. STACK_SIGNAL is then passed on to the handler `notice`.
     """
     system.die_with_parent(parent)
+    if os.getpgrp() == os.getpid():
+        system.take_group_along()
     file = stack_file.open("wb", buffering=0)  # The file stays open, because a crashing process cannot open files.
     faulthandler.enable(file)
     signal.signal(system.STACK_SIGNAL, notice)
@@ -41,12 +43,11 @@ def prepare_process(stack_file: Path, notice: Handler, note: Handler, parent: in
     signal.siginterrupt(system.STACK_SIGNAL, True)  # Otherwise a blocking system call would just continue.
     print_whole_lines()
     keep_freed_memory()
-    signal.signal(signal.SIGINT, signal.SIG_IGN)
     _ignore_notices(note)
 
 
 def _ignore_notices(note: Handler) -> None:
-    """Ignore SIGTERM and the signals of Slurm's `--signal` option, which Slurm sends to all processes of a job.
+    """Ignore SIGINT, SIGTERM and the signals of Slurm's `--signal` option, which Slurm sends to all processes of a job.
 
     A task's subprocesses must still react to these signals. So this installs the handler `note` instead of SIG_IGN,
     because a handler is not inherited across exec, and it restores the default in forked children. The signals are
@@ -56,7 +57,7 @@ def _ignore_notices(note: Handler) -> None:
     def in_child() -> None:
         for number in NOTICES:
             if signal.getsignal(number) is note:  # The task may have installed its own handler.
-                signal.signal(number, signal.SIG_DFL)
+                signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, NOTICES)
 
     for number in NOTICES:

@@ -11,9 +11,11 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import cache, wraps
-from typing import Any
+from typing import Any, Final
 
 from ..process.process_table import GONE, freeze
+
+_OWN_THREADS: Final = ("penstock", "asyncio-waitpid")  # These threads do none of a job's work.
 
 
 class AttemptWork:
@@ -55,19 +57,20 @@ def _call_for(work: AttemptWork | None, function: Callable[..., Any], /, *args: 
 @cache
 def _watch() -> None:
     """Wrap the methods that start work. Audit events cannot replace that, since they name no process or thread."""
-    create, start, submit = subprocess.Popen.__init__, threading.Thread.start, ThreadPoolExecutor.submit
+    create, start = subprocess.Popen.__init__, threading.Thread.start
+    submit: Callable[..., Future[Any]] = ThreadPoolExecutor.submit
 
     @wraps(create)
     def create_process(self: subprocess.Popen[Any], /, *args: Any, **kwargs: Any) -> None:
         create(self, *args, **kwargs)
         if (work := _current.get()) is not None:
-            work._processes.append(self)
+            work._processes = [*(each for each in work._processes if each.returncode is None), self]
 
     @wraps(start)
     def start_thread(self: threading.Thread) -> None:
         start(self)
-        if (work := _current.get()) is not None:
-            work._threads.append(self)
+        if (work := _current.get()) is not None and not self.name.startswith(_OWN_THREADS):
+            work._threads = [*(each for each in work._threads if each.is_alive()), self]
 
     @wraps(submit)
     def submit_call(self: ThreadPoolExecutor, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:

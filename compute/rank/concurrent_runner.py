@@ -4,14 +4,17 @@ While there are concurrent jobs, the main thread runs the process's event loop a
 start immediately. Coroutines run in this loop. Ordinary `async def` tasks use the same loop, so they can all share
 connections. Plain functions run in threads, which the loop awaits.
 
-A coroutine that is cancelled or exceeds its time limit gets a CancelledError at its next `await`. A thread cannot be
-killed, so its job fails with the thread's stack trace, and the supervisor replaces the process (`stuck_s`).
-Before that, all jobs of the process are interrupted (`kill_notice.py`).
+A coroutine that is cancelled or exceeds its time limit gets a CancelledError at its next `await`. Its subprocesses are
+then killed. If it has left a thread, the process takes no more jobs, and exits once its other jobs have finished.
+
+A job that runs in a thread cannot be cancelled, so it fails with the thread's stack trace, and the supervisor replaces
+the process (`stuck_s`). Before that, all jobs of the process are interrupted (`kill_notice.py`).
 """
 
 from __future__ import annotations
 
 import asyncio
+import logging
 import socket
 import sys
 import threading
@@ -26,16 +29,21 @@ from typing import Any, NamedTuple
 
 from ...common.errors import JobCancelled
 from ...protocol.runs import IN_TURN, SHARED, Run
+from ..process.garbage import garbage
 from ..process.job_meter import MEASURED_S, meter, total_cpu_us, wall_us
 from ..protocol.frames import BatchRuns, EndedJob, Fault, Frame, Kind, pack_ended, read, unpack_jobs
 from ..protocol.job_errors import job_cancelled, over_time, pack_error, stack_of, with_stacks
-from ..tasks.current_job import Reporter, Running
+from ..tasks.current_job import Reporter, Running, unlogged
 from ..tasks.ending import Killed
 from ..tasks.job_metadata import JobMetadata
 from ..tasks.task import Task
+from .attempt_work import AttemptWork
 from .kill_notice import claim_cancellation
 from .task_caller import TaskCaller
 
+log = logging.getLogger("penstock")
+
+THREADS_END_S = 0.5  # How long the threads of a stopped coroutine get to notice that their subprocesses are gone.
 LOOK_S = 0.2  # The interval between checks for cancelled jobs.
 TOGETHER_S = 0.2  # A stuck thread is reported this late, so that jobs that started with it reach their own limits.
 
@@ -103,6 +111,7 @@ class ConcurrentRunner:
         # The running, cancellable coroutines, by (batch, job index).
         self._coroutines: dict[tuple[int, int], tuple[asyncio.Task[None], Running]] = {}
         self._has_stuck_thread = False
+        self.has_left_thread = False  # Whether a coroutine has been stopped, but a thread that it started is running.
         # One executor per task. Threads are reused, so they can keep connections open.
         self._threads: dict[str, ThreadPoolExecutor] = {}
 
@@ -173,6 +182,8 @@ class ConcurrentRunner:
             self._leave()
         if ended is not None:
             self._ended.add(ended)
+        if garbage.is_left:  # The job's frames are still referred to until the asyncio task has ended.
+            asyncio.get_running_loop().call_soon(garbage.collect)
 
     async def _measure(self, job: _Job) -> _Ended:
         began_s, stuck = perf_counter(), False
@@ -194,7 +205,7 @@ class ConcurrentRunner:
     async def _await(self, job: _Job) -> bytes | Fault:
         key, stack = (job.frame.batch, job.place), ""
         running = Running(self._calling.origin, (job.metadata,), job.reporter, job.place, task=job.task.name)
-        coroutine, is_late = _this_task(), False
+        coroutine, work, is_late = _this_task(), AttemptWork(), False
         self._coroutines[key] = coroutine, running
 
         def expire() -> None:
@@ -219,7 +230,26 @@ class ConcurrentRunner:
             self._coroutines.pop(key, None)
             if timer is not None:
                 timer.cancel()
+        if is_late or (coroutine.cancelling() and self._caller.cancelled(*key)):
+            await self._stop_work(job, work)
         return _over_time(job, stack) if is_late else outcome
+
+    async def _stop_work(self, job: _Job, work: AttemptWork) -> None:
+        """Stop what a cancelled coroutine has started, so that it does not run beside the job's next attempt."""
+        loop, deadline_s = asyncio.get_running_loop(), perf_counter() + THREADS_END_S
+        work.kill_subprocesses()
+        while work.has_threads and perf_counter() < deadline_s:
+            await asyncio.sleep(THREADS_END_S / 10)
+            work.kill_subprocesses()  # A thread may have started the next one.
+        if work.has_threads:
+            loop.remove_reader(self._stream)  # The supervisor resends unread jobs to the next process.
+            loop.set_default_executor(ThreadPoolExecutor())  # The other jobs must not wait for the stuck threads.
+            if not self.has_left_thread:
+                with unlogged():
+                    log.warning(
+                        "a stopped job of %s has left a thread running, so its worker is replaced", job.task.name
+                    )
+            self.has_left_thread = True
 
     async def _call_in_thread(self, job: _Job) -> tuple[bytes | Fault, bool]:
         """Run a job in a thread. Return its outcome, and whether the thread is still running after a timeout."""

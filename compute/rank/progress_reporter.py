@@ -49,6 +49,7 @@ class ReportSender:
                 self.flush()
             elif self._timer is None:
                 self._timer = threading.Timer(left_s, self.flush)
+                self._timer.name = "penstock reports"
                 self._timer.daemon = True
                 self._timer.start()
 

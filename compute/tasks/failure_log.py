@@ -68,7 +68,7 @@ class FailureLog:
             self._left_out += 1
             if self._left_out == 1:
                 timer = threading.Timer(self._until_s - now_s, self.flush)
-                timer.daemon = True
+                timer.name, timer.daemon = "penstock failures", True
                 timer.start()
             return False
 

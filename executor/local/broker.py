@@ -228,9 +228,21 @@ class LocalBroker:
             time.sleep(LOOK_S)
 
     def has_seen_ctrl_c(self) -> bool:
-        """Return whether the program has had a KeyboardInterrupt since this broker started. Ask only at the end."""
+        """Return whether the program has had a KeyboardInterrupt that no later call or question has followed."""
         is_raised = signal.getsignal(signal.SIGINT) is signal.default_int_handler
-        return isinstance(sys.exception(), KeyboardInterrupt) or (is_raised and self._end_witness() == -signal.SIGINT)
+        return isinstance(sys.exception(), KeyboardInterrupt) or (is_raised and self._renew_witness() == -signal.SIGINT)
+
+    def forget_ctrl_c(self) -> None:
+        """Note that the program submits a call. If its main thread does, the program has got over any Ctrl-C."""
+        is_over = self._witness is not None and self._witness.poll() is not None
+        if is_over and threading.current_thread() is threading.main_thread():
+            self._renew_witness()
+
+    def _renew_witness(self) -> int:
+        status = self._end_witness()
+        if os.getpid() == self._pid and not self._is_closing:
+            self._witness = _start_witness()
+        return status
 
     def _end_witness(self) -> int:
         """End the process that waits for Ctrl-C, and return its status. An earlier signal decides that status."""
