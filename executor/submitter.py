@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import sys
 import threading
 import weakref
 from collections import deque
@@ -33,7 +32,7 @@ from .client_access import QueueAccess, TaskAccess, connection_of
 from .futures.futures import Begun, JobFuture, as_future, call_of
 from .futures.reader import FutureReader
 from .local.broker import LocalBroker
-from .local.lifetime import Parts, close_broker, watch
+from .local.lifetime import Parts, announce_wait, close_broker, watch
 from .map_results import withdrawn
 from .specs import Specs
 from .stages import linked
@@ -263,20 +262,14 @@ class Submitter:
     def shutdown(self, wait: bool = True, cancels: bool = False) -> None:
         """Stop accepting calls, and release everything once all calls have finished."""
         self.refuse_calls()
-        count = (
-            sum(len(reader.pending()) for reader in self.readers.values()) if self._broker and (wait or cancels) else 0
-        )
-        is_interrupted = count > 0 and self._broker is not None and self._broker.has_seen_ctrl_c()
         if cancels:
+            stops = self._broker is not None and self._broker.has_seen_ctrl_c()
             for reader in self.readers.values():
-                if is_interrupted:
+                if stops:
                     reader.let_calls_save()
-                reader.withdraw_all(running=is_interrupted)
-        elif is_interrupted:
-            sys.stderr.write(
-                f"penstock: Ctrl-C was caught, so the executor waits for {count} unfinished call{'s' * (count > 1)}. "
-                "Press Ctrl-C again to stop.\n"
-            )
+                reader.withdraw_all(running=stops)
+        elif wait and self._broker is not None:
+            announce_wait(self._broker)
         if wait:
             self._finish()
         else:

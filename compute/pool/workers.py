@@ -32,6 +32,7 @@ from ..dispatch.placement import OWN_CODE, ProcessKind
 from ..dispatch.processes import Death
 from ..process.child_end import ChildEnd
 from ..process.forked import Child
+from ..process.process_table import kill_family
 from ..process.stacks import give_notice, take_stacks
 from ..protocol.frame_stream import FrameStream
 from ..protocol.frames import Frame, Kind
@@ -235,6 +236,7 @@ class Workers:
             if due_s <= time.monotonic():
                 del self._unwinding[worker]
                 if self._confirm_kill(worker):
+                    kill_family(worker.process.pid)  # Programs such as `timeout` leave the process group.
                     system.kill_group(worker.process.pid, signal.SIGKILL)
                 else:
                     with suppress(FileNotFoundError):  # A later error must not show the stack of the finished job.
@@ -262,6 +264,7 @@ class Workers:
             worker.stream.close()
         for worker in self._workers.values():
             if worker not in idle:
+                kill_family(worker.process.pid)
                 system.kill_group(worker.process.pid, signal.SIGKILL)
         deadline_s = time.monotonic() + self._end_s
         for end in ends:

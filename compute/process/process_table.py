@@ -62,6 +62,15 @@ def freeze(root: int) -> dict[int, int]:
     return frozen
 
 
+def kill_family(root: int) -> None:
+    """Kill a process and its descendants, except for those that are in another session."""
+    with suppress(*GONE):
+        session = os.getsid(root)
+        for pid in freeze(root):
+            with suppress(*GONE):
+                os.kill(pid, signal.SIGKILL if os.getsid(pid) == session else signal.SIGCONT)
+
+
 def how_it_ended(returncode: int) -> str:
     """Describe a `Popen.returncode` as a phrase that can follow "the process"."""
     if returncode >= 0:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+import gc
 import os
-import signal
 import subprocess
 import threading
 from collections.abc import Callable
@@ -12,8 +12,9 @@ from contextlib import suppress
 from contextvars import ContextVar
 from functools import cache, wraps
 from typing import Any, Final
+from weakref import WeakSet
 
-from ..process.process_table import GONE, freeze
+from ..process.process_table import GONE, kill_family
 
 _OWN_THREADS: Final = ("penstock", "asyncio-waitpid")  # These threads do none of a job's work.
 
@@ -23,6 +24,7 @@ class AttemptWork:
 
     def __init__(self) -> None:
         self._processes: list[subprocess.Popen[Any]] = []
+        self.killed = WeakSet[subprocess.Popen[Any]]()
         self._threads: list[threading.Thread] = []
         self._calls: set[Future[Any]] = set()  # The unfinished calls in thread pools, as from `asyncio.to_thread`.
         _watch()
@@ -32,15 +34,21 @@ class AttemptWork:
     def has_threads(self) -> bool:
         return bool(self._calls) or any(thread.is_alive() for thread in self._threads)
 
+    @property
+    def has_dead_handles(self) -> bool:
+        """Whether anything still refers to a killed subprocess, as a global does that other jobs use too."""
+        if self.killed:
+            gc.collect()
+        return bool(self.killed)
+
     def kill_subprocesses(self) -> None:
         """Kill the subprocesses and their descendants, except for those that are in a session of their own."""
-        for process in [each for each in self._processes if each.returncode is None]:
+        while self._processes:
+            process = self._processes.pop()
             with suppress(*GONE):
-                if os.getsid(process.pid) != os.getsid(0):
-                    continue
-            for pid in freeze(process.pid):
-                with suppress(*GONE):
-                    os.kill(pid, signal.SIGKILL if os.getsid(pid) == os.getsid(0) else signal.SIGCONT)
+                if process.returncode is None and os.getsid(process.pid) == os.getsid(0):
+                    kill_family(process.pid)
+                    self.killed.add(process)
 
 
 _current: ContextVar[AttemptWork | None] = ContextVar("penstock-attempt-work", default=None)

@@ -5,7 +5,8 @@ start immediately. Coroutines run in this loop. Ordinary `async def` tasks use t
 connections. Plain functions run in threads, which the loop awaits.
 
 A coroutine that is cancelled or exceeds its time limit gets a CancelledError at its next `await`. Its subprocesses are
-then killed. If it has left a thread, the process takes no more jobs, and exits once its other jobs have finished.
+then killed. If it has left a thread, or the handle of such a subprocess, the process takes no more jobs, and exits once
+its other jobs have finished.
 
 A job that runs in a thread cannot be cancelled, so it fails with the thread's stack trace, and the supervisor replaces
 the process (`stuck_s`). Before that, all jobs of the process are interrupted (`kill_notice.py`).
@@ -43,7 +44,7 @@ from .task_caller import TaskCaller
 
 log = logging.getLogger("penstock")
 
-THREADS_END_S = 0.5  # How long the threads of a stopped coroutine get to notice that their subprocesses are gone.
+WORK_END_S = 0.5  # How long the threads and pipes of a stopped coroutine get to notice that its subprocesses are gone.
 LOOK_S = 0.2  # The interval between checks for cancelled jobs.
 TOGETHER_S = 0.2  # A stuck thread is reported this late, so that jobs that started with it reach their own limits.
 
@@ -111,7 +112,7 @@ class ConcurrentRunner:
         # The running, cancellable coroutines, by (batch, job index).
         self._coroutines: dict[tuple[int, int], tuple[asyncio.Task[None], Running]] = {}
         self._has_stuck_thread = False
-        self.has_left_thread = False  # Whether a coroutine has been stopped, but a thread that it started is running.
+        self.is_spoiled = False  # Whether a stopped coroutine has left something that only a new process is rid of.
         # One executor per task. Threads are reused, so they can keep connections open.
         self._threads: dict[str, ThreadPoolExecutor] = {}
 
@@ -236,20 +237,23 @@ class ConcurrentRunner:
 
     async def _stop_work(self, job: _Job, work: AttemptWork) -> None:
         """Stop what a cancelled coroutine has started, so that it does not run beside the job's next attempt."""
-        loop, deadline_s = asyncio.get_running_loop(), perf_counter() + THREADS_END_S
+        loop, deadline_s = asyncio.get_running_loop(), perf_counter() + WORK_END_S
         work.kill_subprocesses()
-        while work.has_threads and perf_counter() < deadline_s:
-            await asyncio.sleep(THREADS_END_S / 10)
+        while (work.has_threads or work.killed) and perf_counter() < deadline_s:
+            await asyncio.sleep(WORK_END_S / 10)
             work.kill_subprocesses()  # A thread may have started the next one.
         if work.has_threads:
-            loop.remove_reader(self._stream)  # The supervisor resends unread jobs to the next process.
+            left = "has left a thread running"
             loop.set_default_executor(ThreadPoolExecutor())  # The other jobs must not wait for the stuck threads.
-            if not self.has_left_thread:
-                with unlogged():
-                    log.warning(
-                        "a stopped job of %s has left a thread running, so its worker is replaced", job.task.name
-                    )
-            self.has_left_thread = True
+        elif work.has_dead_handles:
+            left = "had started a subprocess that is still in use, and that was killed with it"
+        else:
+            return
+        loop.remove_reader(self._stream)  # The supervisor resends unread jobs to the next process.
+        if not self.is_spoiled:
+            with unlogged():
+                log.warning("a stopped job of %s %s, so its worker is replaced", job.task.name, left)
+        self.is_spoiled = True
 
     async def _call_in_thread(self, job: _Job) -> tuple[bytes | Fault, bool]:
         """Run a job in a thread. Return its outcome, and whether the thread is still running after a timeout."""

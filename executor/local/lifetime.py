@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import logging
 import os
+import sys
 import threading
 import weakref
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
@@ -42,12 +44,15 @@ class Parts(NamedTuple):
 
 
 _studies: dict[LocalBroker, tuple[Path, weakref.ref[Owner], Parts]] = {}
+_readers: dict[LocalBroker, Mapping[str, FutureReader]] = {}
 after_fork_in_child(_studies.clear)
+after_fork_in_child(_readers.clear)
 
 
 def watch(executor: Owner, parts: Parts) -> None:
     """Fail an executor's calls if its processes cannot run them, and stop the processes once it has been dropped."""
     broker = parts.broker
+    _readers[broker] = parts.readers
     broker.watch(partial(_give_up, parts), partial(_refuse, parts))
     weakref.finalize(executor, _close_later, parts, os.getpid()).atexit = False
     if broker.study is not None:
@@ -79,6 +84,28 @@ def take_over(study: Path) -> None:
 def close_broker(broker: LocalBroker) -> None:
     broker.close()
     _studies.pop(broker, None)
+    _readers.pop(broker, None)
+
+
+def announce_wait(broker: LocalBroker) -> None:
+    """Say that the program is about to wait for an executor's calls, if its user has pressed Ctrl-C."""
+    count = sum(len(reader.pending()) for reader in [*_readers.get(broker, {}).values()])
+    if count and broker.has_seen_ctrl_c():
+        sys.stderr.write(
+            f"penstock: after Ctrl-C, the executor still waits for {count} unfinished call{'s' * (count > 1)}. "
+            "Press Ctrl-C again to stop.\n"
+        )
+
+
+def _announce_waits() -> None:
+    if not isinstance(getattr(sys, "last_value", None), KeyboardInterrupt):  # An uncaught one cancels the calls.
+        for broker in [*_readers]:
+            announce_wait(broker)
+
+
+# Python waits for the readers' threads before it runs `atexit`. So this needs the hook of `concurrent.futures`.
+with suppress(RuntimeError):  # The program is already exiting.
+    vars(threading)["_register_atexit"](_announce_waits)
 
 
 def _give_up(parts: Parts) -> None:

@@ -34,6 +34,22 @@ TASKS = """
             assert await program.wait() == 0
         return await asyncio.to_thread(os.getpid)
 
+    helper = None
+
+    @penstock.task(queue=QUEUE, concurrency=2, max_failures=1)
+    async def ask_helper(seconds):
+        global helper
+        helper = helper or subprocess.Popen(["cat"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0)
+        await asyncio.sleep(seconds)
+        helper.stdin.write(b"x")
+        return helper.stdout.read(1)
+
+    @penstock.task(queue=QUEUE, max_failures=1)
+    def run_in_group():
+        subprocess.Popen(sleep_command("session"), shell=True, start_new_session=True)
+        subprocess.Popen(sleep_command("group"), shell=True, process_group=0)
+        time.sleep(200)
+
     @penstock.task(queue=QUEUE)
     def run_programs():
         subprocess.Popen(sleep_command("session"), shell=True, start_new_session=True)
@@ -118,6 +134,30 @@ def test_a_stopped_coroutine_loses_its_subprocesses_and_only_a_thread_costs_the_
     assert later.result(60) != worker
 
 
+@pytest.mark.long
+def test_a_worker_is_replaced_only_if_it_still_uses_the_program_of_a_stopped_coroutine(desk, pool):  # noqa: F811
+    worker = submit(desk, "start", what="nothing").result(60)
+    for what in ("asyncio", "in_thread"):
+        assert submit(desk, "start", time_limit=0.5, what=what).wait(60) == "dead"
+        assert submit(desk, "start", what="nothing").result(60) == worker, what
+    assert submit(desk, "ask_helper", time_limit=0.5, seconds=200).wait(60) == "dead"
+    assert submit(desk, "ask_helper", seconds=0).result(60) == b"x"
+
+
+@pytest.mark.long
+def test_a_killed_job_takes_along_a_program_that_has_left_its_process_group(desk):  # noqa: F811
+    desk.write("work.py", TASKS)
+    desk.pool("--tasks=work", "--no-mpi", "--cancel-grace=0s")
+    job = submit(desk, "run_in_group")
+    own, grouped = process_of(desk, "session"), process_of(desk, "group")
+    try:
+        job.cancel()
+        wait_until(lambda: is_gone(grouped), "the program is gone")
+        wait_until(lambda: own.status() == psutil.STATUS_SLEEPING, "the other program continues")
+    finally:
+        own.kill()
+
+
 @pytest.mark.parametrize("number", [signal.SIGKILL, pytest.param(signal.SIGHUP, marks=pytest.mark.long)])
 def test_the_programs_of_a_task_end_with_its_pool_unless_they_have_their_own_session(desk, pool, number):  # noqa: F811
     submit(desk, "run_programs")
@@ -179,7 +219,12 @@ CTRL_C = """
         return future
 
     signal.signal(signal.SIGINT, signal.default_int_handler)
-    with penstock.Executor.local(max_workers=1) as executor:
+    executor = penstock.Executor.local(max_workers=1)
+    if sys.argv[1] == "without with":
+        start(executor).add_done_callback(lambda future: print(future.result()))
+        press_ctrl_c()
+        sys.exit()
+    with executor:
         if sys.argv[1] == "earlier":
             press_ctrl_c()
             executor.submit(abs, -1).result()
@@ -193,11 +238,11 @@ CTRL_C = """
 """
 
 
-@pytest.mark.parametrize(("when", "line"), [("earlier", "is left alone"), ("last", "waits for 1 unfinished call.")])
-def test_a_caught_ctrl_c_stops_no_later_call_and_a_wait_for_calls_is_announced(desk, when, line):  # noqa: F811
+@pytest.mark.parametrize("when", ["earlier", "last", pytest.param("without with", marks=pytest.mark.long)])
+def test_a_caught_ctrl_c_stops_no_later_call_and_a_wait_for_calls_is_announced(desk, when):  # noqa: F811
     command, pipe = [sys.executable, desk.write("script.py", CTRL_C), when], subprocess.PIPE
     with subprocess.Popen(command, cwd=desk.directory, stdout=pipe, stderr=pipe, text=True, process_group=0) as script:
         first = script.stderr.readline()
         desk.write("go", "")
         assert script.communicate(timeout=100) == ("finished\n", "")
-    assert line in first
+    assert ("is left alone" if when == "earlier" else "waits for 1 unfinished call.") in first
