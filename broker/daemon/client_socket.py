@@ -332,11 +332,10 @@ class ClientSocket:
             if name not in names:
                 self._counters.dropped_replies += 1
                 continue  # The connection was closed some time ago.
-            connection = names[name]
+            connection, size = names[name], sum(map(len, frames))
             try:
-                size = len(frames[-1])
                 if size >= LARGE_BYTES and name in self.listeners:
-                    self._announce(connection, frames)
+                    self._announce(connection, frames, size)
                 send(connection.route, NOBLOCK_SNDMORE)
                 for frame in frames[:-1]:
                     send(frame, NOBLOCK_SNDMORE)
@@ -346,14 +345,14 @@ class ClientSocket:
                     raise
                 self._counters.dropped_replies += 1
                 lost.append(name)
-            connection.sent_bytes += HEADERS_BYTES + 4 * connection.seal_bytes + sum(map(len, frames))
+            connection.sent_bytes += HEADERS_BYTES + 4 * connection.seal_bytes + size
             if connection.sent_bytes > connection.allowed_bytes:
                 self.flow.check(connection)
         return lost
 
-    def _announce(self, connection: Connection, frames: Frames) -> None:
+    def _announce(self, connection: Connection, frames: Frames, size: int) -> None:
         """Tell a client how large the following reply is, and which lease it has to renew while it waits for it."""
-        reply, size = wire.parse_reply(frames), sum(map(len, frames))
+        reply = wire.parse_reply(frames)
         notice = wire.reply(reply.sequence, wire.PROGRESS, {"bytes": size, "lease": reply.body.get("lease")})
         self._socket.send_multipart([connection.route, *notice], NOBLOCK)
         connection.sent_bytes += HEADERS_BYTES + 3 * connection.seal_bytes + sum(map(len, notice))

@@ -146,19 +146,7 @@ class PeerTransport:
         self._authenticator: ZapAuthenticator | None = None
         self._guard = HandshakeGuard(context, election_ms)
         try:
-            if keys is not None:
-                self._authenticator = ZapAuthenticator(self._sockets.open(zmq.REP, QUEUE_MAX), self._key_refused)
-                self._watch(self._authenticator.socket, self._answer_zap)
-            self._router = self._sockets.open(zmq.ROUTER, QUEUE_MAX)
-            # A restarted peer may reconnect before its old connection is seen to be closed.
-            self._router.setsockopt(zmq.ROUTER_HANDOVER, 1)
-            self._router.setsockopt(zmq.ROUTER_MANDATORY, 1)  # Raise an error if the recipient is not connected.
-            self._pub = self._sockets.open(zmq.XPUB, BROADCASTS_MAX)
-            self._pub.setsockopt(zmq.XPUB_VERBOSE, 1)  # Report every connection's subscription, not only the first.
-            if keys is not None:  # The guard limits unauthenticated connections, so it is pointless without keys.
-                self._guard.watch(self._router)
-                self._guard.watch(self._pub)
-                self._guard.start()
+            self._open_sockets(keys is not None)
             self.address = self._listen(listen, publish, keys)
             self._watch(self._router, self._read_router)
             self._watch(self._pub, self._read_subscription)
@@ -167,6 +155,21 @@ class PeerTransport:
         except BaseException:
             self.close()  # An open socket would block the termination of the ZeroMQ context, and so the process's exit.
             raise
+
+    def _open_sockets(self, has_keys: bool) -> None:
+        if has_keys:
+            self._authenticator = ZapAuthenticator(self._sockets.open(zmq.REP, QUEUE_MAX), self._key_refused)
+            self._watch(self._authenticator.socket, self._answer_zap)
+        self._router = self._sockets.open(zmq.ROUTER, QUEUE_MAX)
+        # A restarted peer may reconnect before its old connection is seen to be closed.
+        self._router.setsockopt(zmq.ROUTER_HANDOVER, 1)
+        self._router.setsockopt(zmq.ROUTER_MANDATORY, 1)  # Raise an error if the recipient is not connected.
+        self._pub = self._sockets.open(zmq.XPUB, BROADCASTS_MAX)
+        self._pub.setsockopt(zmq.XPUB_VERBOSE, 1)  # Report every connection's subscription, not only the first.
+        if has_keys:  # The guard limits unauthenticated connections, so it is pointless without keys.
+            self._guard.watch(self._router)
+            self._guard.watch(self._pub)
+            self._guard.start()
 
     def _listen(self, listen: str, publish: str, keys: KeyPair | None) -> PeerAddress:
         has_keys, key = keys is not None, "" if keys is None else keys.public

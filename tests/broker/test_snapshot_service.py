@@ -475,6 +475,8 @@ def test_a_log_with_the_last_entry_of_the_snapshot_is_kept(primary: Primary, rep
 
 # -- sending ----------------------------------------------------------------------------------------------------------
 
+WRITING_MS = 1  # The time that a node gets to write the snapshot of these tests, which has less than 40 kB.
+
 
 @pytest.mark.slow
 def test_rule_26_the_export_is_closed_when_no_node_answers(primary: Primary) -> None:
@@ -482,7 +484,7 @@ def test_rule_26_the_export_is_closed_when_no_node_answers(primary: Primary) -> 
     service = primary.service
     service.start([2, 3], 0)
     assert {node for node, _ in service.next_messages(0)} == {2, 3}
-    assert service.wait_ms(0) <= AGAIN_MS
+    assert service.wait_ms(0) <= AGAIN_MS + WRITING_MS
     assert service.next_messages(GIVE_UP_MS) == []
     assert not reads(primary.store)
     service.start([2], GIVE_UP_MS)
@@ -523,7 +525,7 @@ def test_a_node_that_has_the_snapshot_does_not_get_the_same_again(primary: Prima
     chunk = next(message for _, message in service.next_messages(0) if isinstance(message, SnapshotChunk))
     service.handle([SnapshotChunkAck(chunk.term, 2, chunk.index, chunk.index_term, NO_PIECE)], 10)
     service.start([2], 10)
-    assert {node for node, _ in service.next_messages(AGAIN_MS)} == {3}
+    assert {node for node, _ in service.next_messages(AGAIN_MS + WRITING_MS)} == {3}
 
 
 @pytest.mark.slow

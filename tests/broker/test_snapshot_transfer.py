@@ -22,6 +22,7 @@ from penstock.broker.replication.snapshot_transfer import (
 from penstock.broker.storage.rows import FORMAT
 from penstock.broker.storage.snapshot_export import chain
 from penstock.broker.storage.snapshot_import import BadSnapshot
+from penstock.common.flow import HANDLED_BYTES_PER_MS
 from penstock.peers.transport.messages import SnapshotChunk, SnapshotChunkAck, make_chunk
 
 MIB = 1 << 20
@@ -179,8 +180,9 @@ def test_unacknowledged_bytes_are_bounded() -> None:
     sending = SnapshotSender(Pieces([b"x" * MIB] * 50), 0)
     pieces = [piece for _ in range(100) for piece in sending.due(0, MIB)]
     assert len(pieces) == WINDOW_BYTES // MIB + 1
-    assert sending.due(AGAIN_MS - 1, MIB) == []
-    assert [piece.number for piece in sending.due(AGAIN_MS, MIB)] == [0, 1], (
+    again_ms = AGAIN_MS + len(pieces) * MIB // HANDLED_BYTES_PER_MS
+    assert sending.due(again_ms - 1, MIB) == []
+    assert [piece.number for piece in sending.due(again_ms, MIB)] == [0, 1], (
         "without an acknowledgement it repeats from the first one"
     )
 
