@@ -5,11 +5,12 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext
+from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ...common.errors import Interrupted
-from ...protocol.headers import STUDY
+from ...protocol.headers import RECORDED, STUDY
 from ...protocol.large_values import InPieces
 from ...protocol.values import pack_small
 from ..calls.call_loaders import Loader
@@ -47,22 +48,20 @@ class CallScope:
     `pack_result`, or `pack_outcomes` for a batch.
     """
 
-    # These defaults are class attributes, so that a tiny job pays nothing for the rules that it does not need.
-    value: Any = None
     _call: LoadedCall
-    _has_begun = False
-    _recorded: RecordedCall | None = None
-    _record = b""
-    _guard: AbstractContextManager[None] | None = None
-    _watched: Watched | None = None
-    _unseeded: Callable[[], list[tuple[str, int]]] | None = None
-    _is_sent = True  # Only the first rank's result of a collective job is sent.
 
     def __init__(self, loader: Loader, ranks: Ranks | None = None) -> None:
         running = running_call()
         assert running is not None
         self._loader, self._ranks, self._running = loader, ranks, running
         self.first = running if ranks is None or running.metadata else ranks.first or running
+        self.value: Any = None
+        self._has_begun, self._record = False, b""
+        self._is_sent = True  # Only the first rank's result of a collective job is sent.
+        self._recorded: RecordedCall | None = None
+        self._guard: AbstractContextManager[None] | None = None
+        self._watched: Watched | None = None
+        self._unseeded: Callable[[], list[tuple[str, int]]] | None = None
 
     def __enter__(self) -> None:
         self._generation = generation()
@@ -72,9 +71,10 @@ class CallScope:
     def begin(self, call: LoadedCall) -> Sequence[Any]:
         """Start the rules of a call that has been loaded, and return its positional arguments."""
         running, ranks = self._running, self._ranks
-        if (recorded := self._recorded or recorded_call(self.first)) is not None:
-            self._recorded = recorded
-            recorded.begin(call.function, call.inputs, call.package)
+        if call.is_batch or RECORDED in running.headers:
+            self._recorded = self._recorded or recorded_call(self.first)
+            if self._recorded is not None:
+                self._recorded.begin(call.function, call.inputs, call.package)
         if self._loader.is_pickled:
             self._unseeded = programs.watch_draws(running, call.function)
             if ranks is None:
@@ -135,12 +135,13 @@ class CallScope:
                 raise self.value
         elif call.is_batch and self._recorded is not None and inspect.isgenerator(self.value):
             self.value = [*self.value]  # What the generator reads has to be recorded.
-        study = running.headers.get(STUDY)
-        # A call that has never asked for its job cannot have seen `ending`.
-        for saved in running._saved or () if study is not None else ():
+        if STUDY not in running.headers:
+            mark_returned()
+            return
+        for saved in running._saved or ():  # A call that has never asked for its job cannot have seen `ending`.
             saved.check_return(call.name)
         mark_returned()
-        for job in running.jobs() if study else ():
+        for job in running.jobs() if running.headers[STUDY] else ():
             job._saved.check_files()
 
     def _failure(self, call: LoadedCall, error: BaseException, index: int, job: Running) -> BaseException:
@@ -177,12 +178,11 @@ class CallScope:
             and not self._record
         ):
             return data
+        return partial(self._store_result, data)
 
-        def store() -> bytes:
-            self._store_record()
-            return sendable(data, origin, self._running.metadata[0])
-
-        return store
+    def _store_result(self, data: bytes | InPieces) -> bytes:
+        self._store_record()
+        return sendable(data, self._running.origin, self._running.metadata[0])
 
     def pack_outcomes(
         self, task: str, places: Sequence[int], fault: Callable[[int, BaseException], Fault]

@@ -29,6 +29,7 @@ from ..cluster_settings import Nodes, is_in_a_call, needs_in, note_of_own_job
 from ..study import DATA, OPENED, has_earlier_results, lock
 
 PROGRAM = "penstock.executor.local.process"
+POLL_S = 0.002
 LOOK_S = 0.01
 RANKS_MAX = 64  # An MPI call may have this many ranks even on a machine with fewer cores.
 ErrorOf = Callable[[Any], PenstockError | None]
@@ -67,6 +68,7 @@ class LocalBroker:
         self._pid = os.getpid()
         self._is_closing = self._is_watched = False
         self._witness: subprocess.Popen[bytes] | None = None
+        self._poll_s = 0.0
         locks = [] if study is None else [lock(study)]
         self.has_earlier_results = study is not None and has_earlier_results(study)
         answer, answering = os.pipe()
@@ -234,9 +236,11 @@ class LocalBroker:
 
     def forget_ctrl_c(self) -> None:
         """Note that the program submits a call. If its main thread does, the program has got over any Ctrl-C."""
-        is_over = self._witness is not None and self._witness.poll() is not None
-        if is_over and threading.current_thread() is threading.main_thread():
-            self._renew_witness()
+        # A loop of tiny calls must not make a system call for each one.
+        if (now_s := time.monotonic()) >= self._poll_s and threading.current_thread() is threading.main_thread():
+            self._poll_s = now_s + POLL_S
+            if self._witness is not None and self._witness.poll() is not None:
+                self._renew_witness()
 
     def _renew_witness(self) -> int:
         status = self._end_witness()

@@ -180,7 +180,7 @@ def test_unacknowledged_bytes_are_bounded() -> None:
     sending = SnapshotSender(Pieces([b"x" * MIB] * 50), 0)
     pieces = [piece for _ in range(100) for piece in sending.due(0, MIB)]
     assert len(pieces) == WINDOW_BYTES // MIB + 1
-    again_ms = AGAIN_MS + len(pieces) * MIB // HANDLED_BYTES_PER_MS
+    again_ms = AGAIN_MS + sum(len(piece.payload) for piece in pieces) // HANDLED_BYTES_PER_MS
     assert sending.due(again_ms - 1, MIB) == []
     assert [piece.number for piece in sending.due(again_ms, MIB)] == [0, 1], (
         "without an acknowledgement it repeats from the first one"
