@@ -30,15 +30,11 @@ class Actor:
 
 OF_THREAD: Final = ContextVar[Actor | None]("penstock_thread", default=None)
 OF_TASK: Final = ContextVar[Actor | None]("penstock_task", default=None)
-# The trail and the clock of the latest receive in this task, or in the task that started it.
+# The trail's id and the clock of the latest receive in this task, or in the task that started it.
 _ORIGIN: Final = ContextVar[object]("penstock_origin", default=None)
-
-
-class Caller(NamedTuple):
-    """An asyncio task that sends or acks. Threads have trails of their own, and need no such record."""
-
-    origin: object
-    ident: int
+# The origin and the id of an asyncio task that sends or acks. Threads have their own trails, and need no such record.
+# Each message has two of these, so they are plain tuples of numbers, which the garbage collector ignores.
+Caller = tuple[object, int]
 
 
 class Trail:
@@ -156,7 +152,7 @@ class Outputs:
     def _is_of_neighbour(self, refusal: Refusal) -> bool:
         if self.origin is None or refusal.blame is Blame.NOBODY or refusal.caller is None:
             return False
-        return refusal.caller.origin != self.origin
+        return refusal.caller[0] != self.origin
 
 
 class SendTracker:
@@ -194,7 +190,7 @@ class SendTracker:
         trail = self._trail if actor is self._actor else self._switch(actor)
         trail.asked_at = self.clock = self.clock + 1
         if self._has_tasks:
-            _ORIGIN.set((trail, self.clock))
+            _ORIGIN.set((id(trail), self.clock))
         return trail
 
     def find_trail(self) -> Trail:
@@ -212,7 +208,7 @@ class SendTracker:
         share.clocks.append(self.clock)
         share.indexes.append(index)
         if self._has_tasks:
-            share.callers[index] = Caller(_ORIGIN.get(), self._identify())
+            share.callers[index] = _ORIGIN.get(), self._identify()
         share.tracked.receipts.append(ref(receipt))
         return share.tracked
 
@@ -231,9 +227,9 @@ class SendTracker:
             return None
         outputs = Outputs(found, since, self.clock)
         if self._has_tasks:
-            outputs.caller = Caller(_ORIGIN.get(), self._identify())
-            if outputs.caller.origin == (receivers[0], since):
-                outputs.origin = outputs.caller.origin
+            outputs.caller = (origin := _ORIGIN.get()), self._identify()
+            if origin == (id(receivers[0]), since):
+                outputs.origin = origin
         return outputs
 
     def note_raised(self, producer: Any, is_closing: bool) -> None:
