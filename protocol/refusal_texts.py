@@ -71,6 +71,6 @@ def cause_of(queue: str, offset: int, status: str) -> str:
 
 
 def parse_cause(reason: str) -> str | None:
-    """Return the id of the parent in the reason of a job that was cancelled with a text from `cause_of`."""
+    """Return the id of the failed parent that a cancelled job's reason names, or None if it names no parent."""
     found = re.match(rf"{PARENT_FAILED}: (\S+/\d+) (?:is|was|has) ", reason)
     return found and found[1]

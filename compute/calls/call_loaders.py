@@ -33,7 +33,7 @@ _IMMUTABLE: Final = NUMBERS | {str, bytes}
 
 
 class CallLoader:
-    """Has the methods of `TaskLoader` for the calls of an executor. `load_fields` takes the fields of a job's body."""
+    """Turns the jobs of an executor into calls. `load_fields` takes the fields of a job's body."""
 
     is_of_program = True
 

@@ -88,7 +88,7 @@ class RecordedCall:
             self._recording.earlier = {**(self._recording.earlier or {}), **marks}
 
     def share(self, exchange: Callable[[bytes], Iterable[bytes]], is_batch: bool) -> None:
-        """Add what the other ranks have used. `exchange` takes this rank's record, and returns those of all ranks."""
+        """Add the inputs of the other ranks. `exchange` takes this rank's record, and returns every rank's record."""
         own = self.finish()
         for other in {*exchange(own)} - {own, b""}:
             self._recorder.resume(self._recording, other)

@@ -101,9 +101,8 @@ def fork_ahead(title: str, load: Callable[[], Main], closes: Iterable[int] = ())
         _waiting.append(ForkedProcess(title, pid, ours))
         return
     os.setsid()
-    vars(threading.current_thread())["_native_id"] = (
-        threading.get_native_id()
-    )  # Python 3.11 keeps the id of the parent.
+    # After a fork, Python 3.11 still reports the thread id of the parent.
+    vars(threading.current_thread())["_native_id"] = threading.get_native_id()
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
     system.die_with_parent(parent)
     system.set_command_line(["penstock", title])

@@ -38,7 +38,7 @@ class Ranks(NamedTuple):
     guard: Callable[[bool], AbstractContextManager[None]] = lambda is_final: nullcontext()
     # Takes this rank's record of inputs, and returns the records of all ranks.
     share: Callable[[bytes], Iterable[bytes]] = lambda record: ()
-    first: Running | None = None  # A job of an MPI batch, which stands in if this rank has no jobs.
+    first: Running | None = None  # A rank without jobs uses this job of the batch for its hooks and its record.
 
 
 class CallScope:

@@ -112,7 +112,7 @@ class ConcurrentRunner:
         # The running, cancellable coroutines, by (batch, job index).
         self._coroutines: dict[tuple[int, int], tuple[asyncio.Task[None], Running]] = {}
         self._has_stuck_thread = False
-        self.is_spoiled = False  # Whether a stopped coroutine has left something that only a new process is rid of.
+        self.is_spoiled = False  # Whether a stopped coroutine has left a thread or a dead subprocess handle behind.
         # One executor per task. Threads are reused, so they can keep connections open.
         self._threads: dict[str, ThreadPoolExecutor] = {}
 

@@ -230,12 +230,12 @@ class LocalBroker:
             time.sleep(LOOK_S)
 
     def has_seen_ctrl_c(self) -> bool:
-        """Return whether the program has had a KeyboardInterrupt that no later call or question has followed."""
+        """Return whether the user has pressed Ctrl-C since the last submission or the last call of this method."""
         is_raised = signal.getsignal(signal.SIGINT) is signal.default_int_handler
         return isinstance(sys.exception(), KeyboardInterrupt) or (is_raised and self._renew_witness() == -signal.SIGINT)
 
     def forget_ctrl_c(self) -> None:
-        """Note that the program submits a call. If its main thread does, the program has got over any Ctrl-C."""
+        """Forget an earlier Ctrl-C if the main thread is submitting a call, because the program has then continued."""
         # A loop of tiny calls must not make a system call for each one.
         if (now_s := time.monotonic()) >= self._poll_s and threading.current_thread() is threading.main_thread():
             self._poll_s = now_s + POLL_S

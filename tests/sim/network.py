@@ -51,9 +51,8 @@ class Network:
         self.dark: dict[tuple[int, int], int] = {}  # until when broadcasts are dropped
         self.away: set[tuple[str, int]] = set()  # (client, node): nothing passes, and nobody is told
         self.rates: dict[int, int] = {}  # The bytes per millisecond of the nodes whose links have a limit.
-        self.pipes: dict[tuple[int, int, bool], Pipe] = defaultdict(
-            Pipe
-        )  # By source, target, and whether it broadcasts.
+        # A key has the source, the target, and whether the connection carries broadcasts.
+        self.pipes: dict[tuple[int, int, bool], Pipe] = defaultdict(Pipe)
 
     def count_received(self, node: int) -> int:
         """Return how many bytes were sent to a node over links with a limit."""
