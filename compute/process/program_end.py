@@ -46,16 +46,16 @@ class ProgramEnd:
 
     @contextmanager
     def running(self, limit_s: float) -> Iterator[None]:
-        """Run a job that has this time limit in the block."""
+        """Run a job that has this time limit in the block. The block of its hooks may enclose this block."""
         streams, arguments, targets = (sys.stdin, sys.stdout, sys.stderr), sys.argv[:], _targets()
         threads, half_time_s = threading.enumerate(), time.monotonic() + limit_s / 2
         handlers: list[partial[Any]] = []
-        self._handlers, log_handlers, finalizers = handlers, _LOG_HANDLERS[:], {*_FINALIZERS}
+        outer, self._handlers, log_handlers, finalizers = self._handlers, handlers, _LOG_HANDLERS[:], {*_FINALIZERS}
         try:
             yield
             _wait_for_threads(threads, min(half_time_s, time.monotonic() + THREADS_S))
         finally:
-            self._handlers = None
+            self._handlers = outer
             handlers += (partial(_call, each, (), {}) for each in _finalizers_of_script(finalizers))
             # The handlers may tear down what a module has cached for later jobs.
             self.is_spoiled |= bool(handlers)

@@ -57,7 +57,7 @@ class CallScope:
         self.first = running if ranks is None or running.metadata else ranks.first or running
         self.value: Any = None
         self._has_begun, self._record = False, b""
-        self._is_sent = True  # Only the first rank's result of a collective job is sent.
+        self._is_sent = True  # A rank without jobs sends no result, and only one rank of a collective job does.
         self._recorded: RecordedCall | None = None
         self._guard: AbstractContextManager[None] | None = None
         self._watched: Watched | None = None
@@ -84,7 +84,8 @@ class CallScope:
         self._call, self._has_begun = call, True
         if ranks is None:
             return call.args
-        self._is_sent, guard = call.is_batch or ranks.comm.Get_rank() == 0, ranks.guard(call.is_final())
+        self._is_sent = bool(running.metadata) if call.is_batch else ranks.comm.Get_rank() == 0
+        guard = ranks.guard(call.is_final())
         guard.__enter__()
         self._guard = guard
         return (ranks.comm, *call.args) if call.is_task else call.args
@@ -171,12 +172,7 @@ class CallScope:
         """
         origin = self._running.origin
         data = self._call.encoder.pack(self.value, self._record) if self._is_sent else b""
-        if (
-            type(data) is bytes
-            and len(data) <= origin.inline_max
-            and len(data) <= origin.result_max
-            and not self._record
-        ):
+        if type(data) is bytes and origin.inline_max >= len(data) <= origin.result_max and not self._record:
             return data
         return partial(self._store_result, data)
 
@@ -211,11 +207,5 @@ class CallScope:
         return outcomes
 
     def _store_record(self) -> None:
-        if (
-            self._recorded
-            and self._record
-            and self._is_sent
-            and self._running.metadata
-            and not self._call.encoder.is_pickled
-        ):
+        if self._recorded and self._record and self._is_sent and not self._call.encoder.is_pickled:
             self._recorded.store(self._record)

@@ -50,13 +50,14 @@ class WorldGuard:
     @contextmanager
     def calling(self, size: int) -> Iterator[None]:
         """Watch a call on `size` ranks. It fails even if a library catches the exception and continues."""
-        self.place, self._job_size = self._at_import, size
+        outer, self._job_size = self._job_size, size  # The hooks of a task are watched around its call.
+        self.place = self.place if outer else self._at_import
         try:
             self._check()
             yield
             self._check()
         finally:
-            self._job_size = None
+            self._job_size = outer
 
     def _look_up(self, module: ModuleType) -> Any:
         found = vars(module)["COMM_WORLD"]

@@ -12,6 +12,7 @@ from kit.waiting import wait_until
 
 import penstock
 from penstock import QueueFull
+from penstock.client import process_client
 from penstock.client.connection import base_connection
 from penstock.client.messages import backlog, held_acks
 
@@ -334,6 +335,24 @@ def test_the_loop_outlasts_an_outage_only_without_a_limit(own_daemon, caplog):
             wait_until(lambda: "the client keeps waiting" in caplog.text, "the warning")
             own_daemon.start()
             assert patient.call("q", {}, timeout=60) == "back"
+
+
+@pytest.mark.long
+def test_the_default_client_waits_longer_for_a_result_than_for_a_submission(own_daemon):
+    client = penstock.connect(own_daemon.endpoint)
+    process_client._make_impatient(client, {})
+    with client, ThreadPoolExecutor() as threads:
+        client.create_queue("q")
+        job = client.submit("q", {})
+        client._connection.retry_for(200)
+        own_daemon.kill()
+        waiting = threads.submit(job.result)
+        for _ in range(3):
+            with pytest.raises(penstock.Timeout):
+                client.submit("q", {})
+        own_daemon.start()
+        with penstock.connect(own_daemon.endpoint) as other, serving(other.consumer("q"), lambda it: it.complete(1)):
+            assert waiting.result(60) == 1
 
 
 def press_ctrl_c(consumer):

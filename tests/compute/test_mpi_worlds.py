@@ -93,5 +93,12 @@ def test_a_rank_that_was_read_at_import_fails_smaller_jobs_in_a_shared_world(poo
 
 
 @pytest.mark.long
+def test_a_hook_that_uses_a_shared_world_fails_smaller_jobs(pool):
+    run = pool([("3", {}), ("2", {})], launcher=FIXED, env={"HOOK_USES_WORLD": "1"}).finish()
+    assert run.outcomes[0][1]["size"] == 3
+    assert "uses MPI.COMM_WORLD, which has all 3 ranks" in run.outcomes[1][1]["message"]
+
+
+@pytest.mark.long
 def test_an_unread_message_does_not_reach_the_next_job_in_a_shared_world(pool):
     assert values(pool([("2", {"how": "unread"})] * 2, launcher=FIXED).finish(), "size") == [2, 2]

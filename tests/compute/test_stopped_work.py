@@ -1,12 +1,13 @@
 """When an attempt is stopped or has failed, it leaves no subprocess, thread or memory behind."""
 
+import os
 import signal
 import subprocess
 import sys
 
 import psutil
 import pytest
-from kit.desk import desk, shared_daemon  # noqa: F401
+from kit.desk import PENSTOCK, desk, shared_daemon  # noqa: F401
 from kit.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -167,6 +168,23 @@ def test_the_programs_of_a_task_end_with_its_pool_unless_they_have_their_own_ses
     pool.send_signal(number)
     wait_until(lambda: all(map(is_gone, others)), "the pool's processes are gone")
     assert not is_gone(own)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("option", ["--no-mpi", pytest.param("--ranks=2", marks=pytest.mark.mpi)])
+def test_a_pool_under_nohup_and_its_programs_survive_a_hangup(desk, option):  # noqa: F811
+    desk.write("work.py", TASKS)
+    desk.pool("--tasks=work", option, program=("nohup", *PENSTOCK))
+    job = submit(desk, "start", what="neighbour")
+    wait_until((desk.directory / "waiting").exists, "the program runs")
+    pool = psutil.Process(desk.pools[0].pid)
+    for process in pool, *pool.children():
+        if os.getsid(process.pid) == os.getsid(pool.pid):  # A terminal signals only its own session.
+            process.send_signal(signal.SIGHUP)
+    assert submit(desk, "start", what="nothing").result(60)
+    desk.write("go", "")
+    assert job.result(60)
+    assert job.describe().attempt == 1
 
 
 def test_a_worker_passes_on_no_ignored_sigint_and_frees_the_variables_of_failed_jobs(desk, pool):  # noqa: F811

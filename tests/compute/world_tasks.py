@@ -6,7 +6,7 @@ import os
 
 from mpi4py import MPI
 
-from penstock import task
+from penstock import around_job, task
 
 KEPT = MPI.COMM_WORLD
 RANK = KEPT.rank if "READ_RANK_AT_IMPORT" in os.environ else None
@@ -38,3 +38,10 @@ def work(comm, how="comm"):
 
 
 one, two, three = (task(queue="work", name=str(ranks), ranks=ranks)(work) for ranks in (1, 2, 3))
+
+if "HOOK_USES_WORLD" in os.environ:
+
+    @around_job
+    def wait_for_all(job):
+        yield
+        MPI.COMM_WORLD.Barrier()
