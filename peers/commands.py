@@ -377,6 +377,13 @@ class NotePool(NamedTuple):
     defaults: tuple[tuple[int, str | None], ...] = ()  # See `Period`. It is empty before protocol 5.
 
 
+class DrainPools(NamedTuple):
+    """Stop or resume leasing jobs to some pools. From protocol 7 on."""
+
+    drains: tuple[tuple[str, ...], ...]  # Each is (queue, host, name of the pool or "" for all pools of the host).
+    is_drained: bool
+
+
 class LosePool(NamedTuple):
     """Record that the pool of this session has disappeared without saying goodbye. It was last heard at `heard_ms`."""
 
@@ -892,6 +899,7 @@ KINDS: dict[int, type[Any]] = {
     80: AddRecord,
     120: EndOrphans,
     121: StartJobs,
+    122: DrainPools,
 }
 CODES: dict[type[Any], int] = {kind: code for code, kind in KINDS.items()}
 # The commands whose last field is not stored if it is empty, so that earlier releases can read them.

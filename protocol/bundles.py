@@ -66,6 +66,11 @@ def pool_client_name(name: str, host: str, pid: int, version: str, runs_bundles:
     return f"pool {name}"[: OWNER_MAX - len(place) - len(code)] + place + code
 
 
+def is_pool_on(client: str, host: str) -> bool:
+    """Return whether a client has the name of a pool on this host."""
+    return client.startswith("pool ") and f" on {host[:50]}:" in client
+
+
 @lru_cache(maxsize=1_000)
 def code_of_owner(owner: str | None) -> tuple[str | None, bool]:
     """Return (code version, whether the pool also runs code sent with jobs), parsed from a pool's client name."""

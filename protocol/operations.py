@@ -538,6 +538,8 @@ OPERATIONS = {
         may(PULL), queue=NAME, tasks=ListOf(Row(task=Text(), properties=MAP), limits.WANTED_MAX),
         code=Optional(Row(version=Text(100), default=Text(), modules=Text(limits.DIGESTS_MAX))),
     ),
+    "pool_drain": _counted(ANYONE, pool=Text()),  # These two need the right to manage each of the pool's queues.
+    "pool_resume": _counted(ANYONE, pool=Text()),
     "pool_code": _uncounted(may(SEE), queue=NAME, version=Text(100)),
     "pools": _uncounted(ANYONE, limit=LIMIT, after=Optional(SESSION, 0)),
     "pool_history": _uncounted(

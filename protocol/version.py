@@ -44,4 +44,5 @@ RESULTS_PROTOCOL: Final = 5
 LONG_LIFE_PROTOCOL: Final = 6
 # Marks many jobs as running with one command.
 BULK_PROTOCOL: Final = 7
+DRAIN_PROTOCOL: Final = 7  # Stores which pools are drained.
 FRAMES_PROTOCOL: Final = 7  # Sends large entries between nodes in small frames.

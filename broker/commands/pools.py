@@ -1,11 +1,11 @@
-"""Commands that record when pools start, stop and are lost."""
+"""Commands that record when pools start, stop, are lost and are drained."""
 
 from __future__ import annotations
 
 from ...peers import commands as cmd
 from ...peers.entry import Entry
 from ...protocol.limits import OWNER_MAX
-from ..state.pool_history import LOST, RESIZED, Period
+from ..state.pool_history import LOST, RESIZED, Drain, Period
 from ..state.sessions import Body
 from ..state.state import State
 
@@ -20,6 +20,14 @@ def note_pool(state: State, entry: Entry, command: cmd.NotePool) -> Body:
         if earlier is None:
             _emit(state, "started", period)
     return {}
+
+
+def drain_pools(state: State, entry: Entry, command: cmd.DrainPools) -> Body:
+    drains = {Drain(*each) for each in command.drains}
+    state.pools.drains = state.pools.drains | drains if command.is_drained else state.pools.drains - drains
+    for queue, _, _ in command.drains:
+        state.wake_group(queue, "")
+    return {"host": command.drains[0][1], "queues": sorted({it.queue for it in drains})}
 
 
 def lose_pool(state: State, entry: Entry, command: cmd.LosePool) -> Body:

@@ -117,6 +117,7 @@ HANDLERS: dict[type[Any], Handler] = {
     cmd.RecordRefusal: sessions.record_refusal,
     # Commands for the history of pools.
     cmd.NotePool: pools.note_pool,
+    cmd.DrainPools: pools.drain_pools,
     cmd.LosePool: pools.lose_pool,
     # Commands for users, roles and keys.
     cmd.Secure: access.secure,

@@ -44,9 +44,11 @@ from ..state.events import (
     types_of,
 )
 from ..state.sessions import Session
+from .bad_hosts import BadHosts
 from .gathering import Gathering
 from .leasing import Leasing, Source, bounds_of
 from .limit_checks import check_waiting
+from .pool_reports import PoolReports
 from .turn_context import REPLY_BYTES_MAX, Delivery, TurnContext
 from .wait_queues import Key, Waiter, WaitQueues
 
@@ -92,10 +94,12 @@ class BlockingRequests:
         self.waiting = WaitQueues()
         # The position of the last event that the waiting watch requests have been checked against.
         self._watched = event_buffer.last
-        self._leasing = Leasing(context, paused)
         self._gathering = Gathering()
         # The sources of each session's latest pull. They show which jobs a pool takes while it is too busy to pull.
         self._latest: dict[int, tuple[Source, ...]] = {}
+        self.pools = PoolReports()
+        self.bad_hosts = BadHosts(context, self.pools, self._latest)
+        self._leasing = Leasing(context, paused, self.bad_hosts)
 
     # -- pulls --------------------------------------------------------------------------------------------------------
 
@@ -118,7 +122,7 @@ class BlockingRequests:
         self._serve_others(sources)
         if self._try_pull(waiter):
             return
-        self._wait_or_answer(waiter)
+        self._wait_or_answer(_set_apart(waiter) if waiter.is_passed_over else waiter)
         for source in sources:
             if not leasing.may_serve(waiter, source):
                 # This pull may not receive messages right now. Wake the group, so that the pulls behind it are not
@@ -175,16 +179,23 @@ class BlockingRequests:
         """
         state = self.context.state
         queue = state.queue(name)
-        waiting = [source for source in self.waiting.lines(name, "") if self.waiting.first(source) is not None]
+        drained = {id for id in pools if (it := state.pools.current(id)) and state.pools.is_drained(it, name)}
+        waiting = [
+            source
+            for source in self.waiting.lines(name, "")
+            if any(waiter.session not in drained for waiter in self.waiting.all(source))
+        ]
         present = {source.wanted for source in waiting}
         busy = {lease.session for lease in state.leases_of(queue)}
         between_ms, granted_ms = self.context.now_ms - PULL_GAP_MS, 0
         for (id, _, wanted, session), at_ms in self._leasing.grants.items():
             if id == queue.id:
                 granted_ms = max(granted_ms, at_ms)
-                if session in busy or (session in state.sessions and at_ms > between_ms):
+                if session not in drained and (session in busy or (session in state.sessions and at_ms > between_ms)):
                     present.add(wanted)
         for session, tasks in pools.items():
+            if session in drained:
+                continue
             if session in self._latest:
                 present |= {source.wanted for source in self._latest[session] if source.queue_id == queue.id}
             elif tasks:  # The pool is still starting, or has been busy since this node became the primary.
@@ -193,7 +204,9 @@ class BlockingRequests:
         window = self.context.limits.in_flight_max
         if waiting and not any(map(self._leasing.has_share_left, waiting)):
             window = 0
-        return Consumers(present, granted_ms, window)
+        hosts = sorted({it.host for it in map(state.pools.current, drained) if it})
+        busy_ranks = self.pools.count_if_all_busy(pools.keys() - drained)
+        return Consumers(present, granted_ms, window, drained=hosts, busy_ranks=busy_ranks)
 
     def count_consumers(self, name: str, only: str | None, pools: Collection[int]) -> int:
         """Count the sessions that wait for, hold, or recently held messages of a queue or topic, and those in `pools`.
@@ -406,7 +419,7 @@ class BlockingRequests:
             line, waiter = lines[at], waiting.first(lines[at])
             if waiter is not None and not self._leasing.may_serve(waiter, line):
                 waiting.hold(line)
-            elif waiter is not None and not self._try_answer(waiter):
+            elif waiter is not None and not self._try_answer(waiter) and not self._step_aside(waiter):
                 heappop(heads)
                 # Nothing is left for this pull, so skip all pulls that accept the same tasks and resource needs. There
                 # may be a thousand of them.
@@ -419,6 +432,12 @@ class BlockingRequests:
                 heappop(heads)
             else:
                 heapreplace(heads, (held.get(line.user, 0), waiter.number, at))
+
+    def _step_aside(self, waiter: Waiter) -> bool:
+        """Move a pull that was passed over to lines of its own, and return whether it was still in shared lines."""
+        if is_moved := waiter.is_passed_over and not waiter.keys[0].session:
+            self.waiting.add(_set_apart(waiter))
+        return is_moved
 
     def _resume_held(self) -> None:
         """Retry the pulls that were set aside because their client could not take more messages.
@@ -479,6 +498,7 @@ class BlockingRequests:
     def drain(self) -> list[tuple[bytes, int]]:
         """Remove all waiting requests, and return the connection and sequence number of each."""
         self._latest.clear()
+        self.bad_hosts.scores.clear()
         return [(waiter.route, waiter.sequence) for waiter in self.waiting.drain()]
 
     def _end(self, waiter: Waiter) -> None:
@@ -498,6 +518,12 @@ class BlockingRequests:
                 check_incarnation(context.state, waiter.op, waiter.keys[0][0], waiter.args[INCARNATION])
             body = reads.empty_answer(waiter.op, waiter.args, context.state, context.now_ms) | waiter.args["asked"]
         context.reply(waiter.route, waiter.sequence, body)
+
+
+def _set_apart(pull: Waiter) -> Waiter:
+    """Return a copy of a pull whose sources no other session has."""
+    sources = [source._replace(session=pull.session) for source in pull.keys]
+    return Waiter(sources, pull.op, pull.route, pull.session, pull.sequence, pull.args, pull.deadline_ms, pull.user)
 
 
 def _subject_of(args: dict[str, Any]) -> Subject | None:

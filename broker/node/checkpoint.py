@@ -29,6 +29,7 @@ from ..queues.queues import IdleQueue
 from ..rows.cells import TABLE, read_cells
 from ..rows.row_store import Changes
 from ..state.access import AccessTable
+from ..state.pool_history import Drain
 from ..state.sessions import Answer, Session
 from ..state.sessions import key_of as session_key
 from ..state.state import State
@@ -163,6 +164,7 @@ def _pack_meta(state: State) -> bytes:
             **({"access": state.access.pack()} if state.access.realm else {}),
             **({"audit": state.audit.pack()} if state.audit.index else {}),
             **({"values": state.values.count} if state.values.count else {}),
+            **({"drains": sorted(state.pools.drains)} if state.pools.drains else {}),
         }
     )
     return packed
@@ -210,6 +212,7 @@ def restore(state_machine: StateMachine, meta: bytes | None, queues: list[bytes]
         state.sessions[id] = session
     _restore_tables(state)
     state.pools.restore()
+    state.pools.drains = {Drain(*each) for each in fields.get("drains", ())}
     state.values.restore(fields.get("values", 0))
     with_cells = queues_with_cells(state.rows)
     for raw in queues:

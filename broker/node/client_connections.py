@@ -95,7 +95,9 @@ class ClientConnections:
         if caller.expires_ms is not None and caller.expires_ms <= self.context.wall_ms:
             grace_ms = self.context.limits.lease_max_ms if rule.expired else 0
             if caller.expires_ms + grace_ms <= self.context.wall_ms:
-                raise Unauthenticated(f"the key of {caller.name} has expired", "log in again, or make a new token")
+                name = key.name if (key := access.keys.get(caller.public)) and key.kind == TOKEN else ""
+                hint = f"make a new token in place of {name!r}" if name else "log in again, or make a new token"
+                raise Unauthenticated(f"the key of {caller.name} has expired", hint)
         return caller
 
     def _holder(self, access: AccessTable, route: bytes) -> Caller | None:

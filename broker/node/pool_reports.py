@@ -6,7 +6,7 @@ next reports.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
 from ...protocol.access import SEE
@@ -78,6 +78,20 @@ class PoolReports:
             if queue in about["queues"] and about["phase"] != "stopping"
         }
 
+    def tasks_of(self, session_id: int, queue: str) -> frozenset[str | None] | None:
+        """Return the tasks that a pool accepts from a queue, or None if it has not announced them."""
+        runs = self._heard[session_id].about["runs"] if session_id in self._heard else ()
+        return frozenset([None, *(task for name, task in runs if name == queue)]) if runs else None
+
+    def takes_jobs(self, session_id: int) -> bool:
+        """Return False if a pool has said that it takes no jobs."""
+        return session_id not in self._heard or self._heard[session_id].about["phase"] in ("starting", "ready")
+
+    def count_if_all_busy(self, session_ids: Iterable[int]) -> int:
+        """Return the number of ranks of these pools, or 0 if one of the ranks is free."""
+        reports = [self._heard[id].about for id in session_ids]
+        return sum(it["ranks"] for it in reports) if all(it["busy"] >= it["ranks"] for it in reports) else 0
+
     def waiting(self, queue: str) -> list[str]:
         """Return a sentence about each pool of this queue that cannot reach one of its hosts."""
         return [
@@ -89,6 +103,16 @@ class PoolReports:
     def _forget_old(self, now_ms: int) -> None:
         while self._heard and next(iter(self._heard.values())).at_ms + HEARD_MS <= now_ms:
             del self._heard[next(iter(self._heard))]
+
+
+def drain_of(state: State, pool: Mapping[str, Any]) -> str:
+    """Return `PoolInfo.drain` for a listed pool. All its queues count, even those that the caller may not see."""
+    period = state.pools.current(pool["session"])
+    if period is None or not any(found := [state.pools.is_drained(period, queue) for queue in period.queues]):
+        return ""
+    if not all(found):
+        return "partly drained"
+    return "draining" if state.sessions[period.session].leased or pool["in_hand"] or pool["busy"] else "drained"
 
 
 def default_tasks(state: State, about: Mapping[str, Any]) -> Iterator[tuple[int, str | None]]:

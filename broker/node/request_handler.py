@@ -17,19 +17,21 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from ...common.errors import InternalError, NoQuorum, PermissionDenied, ProtocolError, shown
 from ...peers import commands as cmd
 from ...peers.raft.core import Raft
 from ...protocol import wire
-from ...protocol.access import ANYONE, HOLDER, NODE
+from ...protocol.access import ANYONE, HOLDER, NODE, TOKEN
 from ...protocol.incarnations import INCARNATIONS, TASK_CLIENT
 from ...protocol.large_values import NEEDLE
 from ...protocol.limits import OWNER_MAX
 from ...protocol.operations import OPERATIONS, Operation, take_once
 from ...protocol.version import RESULTS_PROTOCOL, TASKS_PROTOCOL
 from ..requests import free_ids, job_explain, key_rights, membership, named_values, notices, permissions, reads
+from ..requests.drains import propose_drain
 from ..requests.imports import IMPORTS
 from ..requests.kept_messages import with_arguments
 from ..requests.overview import Overview
@@ -49,7 +51,7 @@ from .blocking_requests import BlockingRequests
 from .client_connections import ClientConnections, check_hello
 from .full_storage import GROWING, check_growth
 from .limit_checks import CREATION_CHECKS
-from .pool_reports import PoolReports, default_tasks
+from .pool_reports import default_tasks, drain_of
 from .turn_context import LARGE_BYTES, READERS, SHARE_MAX, Frames, TurnContext
 
 # The base charge for a change to users, roles or keys, in the units of `State.work`. Scanning the keys, users and
@@ -59,6 +61,7 @@ ACCESS_WORK = SHARE_MAX // 2
 # Operations that change something although they are not logged under a sequence number. A read-only copy refuses them
 # too.
 NO_READS = ("pull", "pool_report", "cluster_transfer", "crash", "snapshot")
+OUTCOMES = cmd.Complete, cmd.Nack, cmd.Reject
 NO_VALUES: tuple[str, ...] = ()
 NOTIFYING = ("job_notify", "queue_notify")
 STORING = ("value_put", "job_save")  # A worker repeats these operations until the storage has room.
@@ -96,7 +99,7 @@ class RequestHandler:
         # Pairs of (log index, connection to close once that entry is committed).
         self.revoked: list[tuple[int, bytes]] = []
         self.overview = Overview(context.state, connections.random)
-        self.pools = PoolReports()
+        self.pools = blocking.pools
         self.recorder = AuditRecorder(context, connections)
         self._readers = readers
         self._reads: dict[str, reads.Read] = {
@@ -112,6 +115,7 @@ class RequestHandler:
             "schedule_add": lambda args, payload, bounds: self.schedule_runner.add(
                 args, payload, bounds, self.context.now_ms
             ),
+            **{op: partial(propose_drain, op) for op in ("pool_drain", "pool_resume")},
             "value_put": self._put_value,
             "job_rerun": lambda args, payload, bounds: rerun(args, bounds, self.context.payload),
             "client_kick": lambda args, payload, bounds: Proposal(self.connections.kick(args["session"]), b""),
@@ -272,9 +276,9 @@ class RequestHandler:
             if caller is not None and request.op in RECORDED:
                 act = self.recorder.act(route, caller, request.op, args)
             if "join" in args and args["join"]:  # noqa: RUF019  # `get` would be one more call for each publish
-                freeing = free_ids.freeing(context.state, args["queue"], args.get("ids", ()))
-                if freeing is not None:
-                    context.propose(0, 0, freeing)
+                self._free_ids(args)
+            if session.id in context.state.pools.open and isinstance(command, OUTCOMES):
+                self.blocking.bad_hosts.count_outcome(session.id, command)
         except Exception as exception:
             error = context.errors.error_of(exception, request.op)
             command, payload, once, values = cmd.RecordRefusal(error.code, error.message, error.hint), b"", "", ()
@@ -299,6 +303,10 @@ class RequestHandler:
         elif operation.effect.access:
             self._after_access_change(command)
         return answer
+
+    def _free_ids(self, args: Args) -> None:
+        if (freeing := free_ids.freeing(self.context.state, args["queue"], args.get("ids", ()))) is not None:
+            self.context.propose(0, 0, freeing)
 
     def _after_access_change(self, command: cmd.Command) -> None:
         if type(command) is cmd.EndSession:
@@ -378,6 +386,7 @@ class RequestHandler:
                 are_held_up=context.refuses_results,
                 refused=context.refused_results,
                 waiting=self.pools.waiting(args["queue"]),
+                other_host=self.blocking.bad_hosts.explain(context.state.queue(args["queue"]), args["offset"]),
             )
             reasons = job_explain.explain(context.state, args["queue"], args["offset"], context.now_ms, consumers)
             body: dict[str, Any] = {"reasons": reasons, **asked}
@@ -391,7 +400,7 @@ class RequestHandler:
             context.reply(route, sequence, found_clients)
         elif op == "pool_report":
             user = None if caller is None else caller.user_name
-            self.pools.add(session.id, {**args, "user": user}, context.now_ms)
+            self.pools.add(session.id, {**args, "user": user, **self._token_of(route)}, context.now_ms)
             self._note_pool(session, args)
             context.reply(route, sequence, {})
         elif op == "cluster_transfer":
@@ -399,6 +408,11 @@ class RequestHandler:
             context.reply(route, sequence, {})
         else:
             self.about_node.answer(route, sequence, op, {})
+
+    def _token_of(self, route: bytes) -> dict[str, Any]:
+        """Return the field `token` of a pool's report, if the pool has a token that expires."""
+        key = self.connections.key_of(route)
+        return {"token": (key.name, key.expires_ms)} if key and key.kind == TOKEN and key.expires_ms else {}
 
     def _note_pool(self, session: Session, args: Args) -> None:
         """Add a pool to the stored history, if it is new or has another number of ranks or other default tasks."""
@@ -425,6 +439,10 @@ class RequestHandler:
         """List the running pools. Pools report only to the primary, so a replica returns an empty list."""
         listed = self.pools.listed(args, caller, now_ms)
         state.work += sum(1 + len(pool["workers"]) for pool in listed["items"])
+        for pool in listed["items"]:
+            queues, bad_hosts = filter(None, map(state.queues.get, pool["queues"])), self.blocking.bad_hosts
+            failing = [queue.name for queue in queues if bad_hosts.is_failing(pool["session"], queue)]
+            pool |= {name: value for name, value in (("failing", failing), ("drain", drain_of(state, pool))) if value}
         return ReadResult(listed)
 
     def _describe(
@@ -468,6 +486,7 @@ class RequestHandler:
         """Clean up after a command has ended this session."""
         self.connections.end_session(session_id)
         self.pools.forget(session_id)
+        self.blocking.bad_hosts.scores.pop(session_id, None)
         self.blocking.end_waits(session_id)
 
     def forget_connections(self, routes: Sequence[bytes], now_ms: int) -> None:

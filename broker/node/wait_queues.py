@@ -23,7 +23,9 @@ STALE_MAX = 1_000
 class Waiter:
     """A waiting request. `gone` is set when it has been answered or its session has ended."""
 
-    __slots__ = ("args", "deadline_ms", "gone", "keys", "number", "op", "route", "sequence", "session", "user")
+    __slots__ = (
+        "args", "deadline_ms", "gone", "is_passed_over", "keys", "number", "op", "route", "sequence", "session", "user",
+    )  # fmt: skip
 
     def __init__(
         self,
@@ -45,6 +47,7 @@ class Waiter:
         self.deadline_ms = deadline_ms
         self.user = user  # The id of the session's user, or 0 for a node or if there are no users.
         self.gone = False
+        self.is_passed_over = False  # Whether this pull was denied jobs that other pools may get.
         self.number = 0  # The arrival order: later requests have higher numbers.
 
 

@@ -169,6 +169,7 @@ class Reader:
             "the last job of each schedule, which the next one may overlap": any(
                 not it.overlap for it in state.schedules.by_name.values()
             ),
+            "which pools are drained": state.pools.drains,
             "the versions of rows": self._tables(),
             "the counters of queues and schedules": True,
         }

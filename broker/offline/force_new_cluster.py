@@ -42,24 +42,24 @@ class Forced(NamedTuple):
     members: tuple[int, ...]
 
 
-def force_new(config: Config) -> Forced:
-    """Turn the stopped node described by `config` into a single-node cluster.
+def force_new(config: Config, only_if_alone: bool = False) -> Forced:
+    """Turn the stopped node described by `config` into a single-node cluster, with its address from `config`.
 
     Raises StartError if the node is running, or if its data is missing or damaged. Raises InvalidArgument if the node
-    is not a member.
+    is not a member, or if it has other members and `only_if_alone` is true.
     """
     folder = Path(config.node.data)
     check_data(folder)
     store = Store(folder, config.storage.map_size_bytes, config.storage.durability)
     try:
-        return _rewrite(store, config)
+        return _rewrite(store, config, only_if_alone)
     except (CorruptEntry, CorruptRow) as error:
         raise StartError(f"{folder}: {error}", "use the directory of another node; nothing was changed") from error
     finally:
         store.close()
 
 
-def _rewrite(store: Store, config: Config) -> Forced:
+def _rewrite(store: Store, config: Config, only_if_alone: bool) -> Forced:
     saved = store.saved_state()
     end = LogEnd(config, saved)
     for entry in store.replay():
@@ -71,6 +71,8 @@ def _rewrite(store: Store, config: Config) -> Forced:
             f"node.id is {me}, but the members in {store.folder} are {nodes}",
             "give the configuration of the node that this directory belongs to with --config",
         )
+    if only_if_alone and len(end.members.everyone) > 1:
+        raise InvalidArgument(f"node {me} is not the only node of its cluster")
     term = end.term + 1
     at = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
     remark = f"force-new at {at}; the voters before were {end.members.voters}"

@@ -387,14 +387,8 @@ class Group:
                 for low, high, item in self.waiting_between(first, first + some)
                 for extent, start, stop in extents.between(low, high)
             ]
-        fresh = list(islice(self.fresh(next_offset, 0, numbers), count))
-        first = fresh[0][0] if fresh else next_offset
-        pending = self.pending
-        ready = pending.first_ready(now_ms, count, self.kinds.numbers if numbers is None else numbers)
-        ranked = [(delivery_order(it, first, pending.clock), it.span) for it in ready]
-        ranked += [((0, 2, 0, start), Span(start, end, 0, 0)) for start, end in fresh]
         pieces: list[Piece] = []
-        for _, span in sorted(ranked):
+        for span in self.next_ranges(next_offset, now_ms, count, numbers):
             end = min(span.end, span.first + count)
             for extent, start, stop in extents.between(span.first, end):
                 pieces.append((extent, span._replace(first=start, end=stop)))
@@ -402,6 +396,16 @@ class Group:
             if count == 0:
                 break
         return pieces
+
+    def next_ranges(self, next_offset: int, now_ms: int, count: int, numbers: Numbers | None) -> list[Span]:
+        """Return the next `count` ranges of ready messages or more, roughly in delivery order."""
+        fresh = list(islice(self.fresh(next_offset, 0, numbers), count))
+        first = fresh[0][0] if fresh else next_offset
+        pending = self.pending
+        ready = pending.first_ready(now_ms, count, self.kinds.numbers if numbers is None else numbers)
+        ranked = [(delivery_order(it, first, pending.clock), it.span) for it in ready]
+        ranked += [((0, 2, 0, start), Span(start, end, 0, 0)) for start, end in fresh]
+        return [span for _, span in sorted(ranked)]
 
     # -- adding, returning and finishing messages --------------------------------------------------------------------
 

@@ -12,7 +12,7 @@ group before it is used, and dropped if it is stale. The group gives a new hint 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from heapq import heapify, heappop, heappush, nlargest
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -29,6 +29,7 @@ if TYPE_CHECKING:
 
 # The most batches that one call examines, which takes about 10 ms. A longer backlog takes several turns.
 SCAN_MAX: Final = 1_000
+PASSED_MAX: Final = 32  # The most ranges of a tenant that one choice passes over.
 FIRST_JOB_MS: Final = 100.0  # The assumed duration of a job until one has finished.
 LEAST_MS: Final = 0.001
 
@@ -240,10 +241,14 @@ class FairShares:
 
     # -- choosing ----------------------------------------------------------------------------------------------------
 
-    def choose(self, count: int, ranges_max: int, numbers: Numbers | None, now_ms: int) -> list[Pick]:
+    def choose(
+        self, count: int, ranges_max: int, numbers: Numbers | None, now_ms: int,
+        admits: Callable[[Pick], bool] | None = None,
+    ) -> list[Pick]:  # fmt: skip
         """Return up to `count` ready jobs with one of these kinds, in the order of their turns.
 
-        The caller must pass the result to `restore` after it has leased some, all or none of the jobs.
+        The caller must pass the result to `restore` after it has leased some, all or none of the jobs. The result
+        also has the picks that `admits` has refused, but they use up nobody's turn.
         """
         self._hints = 0
         self._ripen(now_ms)
@@ -254,7 +259,7 @@ class FairShares:
         heapify(rivals)
         self.work += len(rivals)
         picks, taken, called = list[Pick](), dict[Key, int](), list[tuple[float, int, Tenant]]()
-        portion = max(1, count // max(1, len(self.tenants)))
+        portion, passed = max(1, count // max(1, len(self.tenants))), dict[Key, int]()
         while count > 0 and len(picks) < ranges_max:
             if self._turns and not (rivals and rivals[0][0] < self._turns[0][0]):
                 entry = heappop(self._turns)
@@ -271,11 +276,12 @@ class FairShares:
             pick = self._pick(tenant, allowed, numbers, now_ms) if allowed > 0 else None
             if pick is not None:
                 picks.append(pick)
-                count -= pick.end - pick.first
-                taken[tenant.key] = taken.get(tenant.key, 0) + pick.end - pick.first
-                heappush(
-                    rivals, (self._account_ms(tenant, held + pick.end - pick.first, now_ms), 1, len(picks), tenant)
-                )
+                some = pick.end - pick.first if admits is None or admits(pick) else 0
+                count -= some
+                taken[tenant.key] = taken.get(tenant.key, 0) + some
+                passed[tenant.key] = passed.get(tenant.key, 0) + (not some)
+                if passed[tenant.key] < PASSED_MAX:
+                    heappush(rivals, (self._account_ms(tenant, held + some, now_ms), 1, len(picks), tenant))
             elif tenant.key not in taken:  # A tenant earns no credit while its jobs cannot run.
                 tenant.used_ms = max(tenant.used_ms, self._level_ms)
         for _, turn, tenant in called:

@@ -48,6 +48,9 @@ class Consumers(NamedTuple):
     are_held_up: bool = False  # Whether results are being refused because the storage is full.
     refused: RefusedResults | None = None
     waiting: Sequence[str] = ()  # A sentence about each pool that takes no jobs because a host is unreachable.
+    drained: Sequence[str] = ()  # The hosts whose pools of this queue are drained. They are not in `present`.
+    busy_ranks: int = 0  # The number of ranks of the other pools, if all of them are busy.
+    other_host: str = ""  # A sentence if the job has failed, and is left to other hosts.
 
 
 def explain(state: State, name: str, offset: int, now_ms: int, consumers: Consumers) -> list[dict[str, Any]]:
@@ -71,7 +74,14 @@ def explain(state: State, name: str, offset: int, now_ms: int, consumers: Consum
         why = f": {info['reason']}" if info.get("reason") else ""
         again = f"; it was retried as {info['retried_as']}" if "retried_as" in info else ""
         return [_reason("ended", f"it has ended: {status_in(info)}{why}{again}")]
-    return [*full, *_waiting(state, queue, jobs, offset, consumers)]
+    reasons = [*full, *_waiting(state, queue, jobs, offset, consumers)]
+    # These remarks get no code of their own, because a pool lends a waiting job's rank only if it knows all codes.
+    if reasons and reasons[-1]["code"] in ("next", "behind", "turn"):
+        if consumers.busy_ranks:
+            reasons[-1]["text"] += f"; all ranks of its pools are busy ({consumers.busy_ranks})"
+        if consumers.drained:
+            reasons[-1]["text"] += f"; the pools on {_some_of(iter(consumers.drained))} are drained"
+    return reasons
 
 
 def first_untaken(state: State, name: str, ranges: Ranges, consumers: Consumers) -> int | None:
@@ -133,6 +143,12 @@ def _waiting(state: State, queue: Queue, jobs: Jobs, offset: int, consumers: Con
     kinds = queue.groups[""].kinds
     present, kind = consumers.present, kinds.between(offset, offset + 1)
     takers = [wanted for wanted in present if wanted.accepts(kind)]
+    if consumers.drained and not takers:
+        hosts, first = _some_of(iter(consumers.drained)), consumers.drained[0]
+        yield _reason("drained", f"the pools on {hosts} are drained: `penstock pool resume {first}` ends that")
+        return
+    if consumers.other_host:
+        yield _reason("other_host", consumers.other_host)
     if not present:
         last_ms = consumers.granted_ms
         ever = f", the last message was delivered at {moment_text(state.clock.at(last_ms))}" if last_ms else ""

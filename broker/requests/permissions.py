@@ -44,6 +44,7 @@ from ..queues.queue import Queue
 from ..state.access import Caller
 from ..state.state import State
 from ..tables.table import ONCE
+from .drains import find_drains
 from .key_rights import check_keys, scope_hint
 from .proposals import Args, batch_args
 
@@ -311,6 +312,14 @@ def _check_internal_table(state: State, caller: Caller, op: str, args: Args) -> 
         )
 
 
+def _check_drains(state: State, caller: Caller, op: str, args: Args) -> None:
+    for name in sorted({it.queue for it in find_drains(state, op, args)}):
+        if SEE not in caller.on(name):
+            raise PermissionDenied(f"{caller.name} may not manage all queues of this pool", "ask an admin")
+        if MANAGE not in caller.on(name):
+            raise _denied(state, caller, op, NamedQueue(name, frozenset([MANAGE])))
+
+
 OTHERS: Mapping[str, Callable[[State, Caller, str, Args], None]] = {
     **dict.fromkeys(("configure", "purge", "delete"), _check_internal_table),
     **dict.fromkeys(LEASE_OPS, _check_leases),
@@ -318,6 +327,7 @@ OTHERS: Mapping[str, Callable[[State, Caller, str, Args], None]] = {
         ("schedule", "schedule_remove", "schedule_pause", "schedule_resume", "schedule_run"), _check_schedule
     ),
     **dict.fromkeys(("value_put", "value_release"), _check_values),
+    **dict.fromkeys(("pool_drain", "pool_resume"), _check_drains),
     "job_keep": _check_array,
     "schedule_add": _check_replaced,
     "transact": _check_transaction,

@@ -34,6 +34,14 @@ class Period(NamedTuple):
     defaults: tuple[tuple[int, str | None], ...] = ()
 
 
+class Drain(NamedTuple):
+    """A queue whose jobs a pool does not get. If `name` is empty, this applies to all pools of the host."""
+
+    queue: str
+    host: str
+    name: str
+
+
 class PoolHistory:
     """The periods of all pools, oldest first, keyed by the index of the log entry that began them.
 
@@ -44,10 +52,15 @@ class PoolHistory:
         # Before disk format 10, a row lacks the last field.
         self.periods = PersistentMap(store, POOL, 1, lambda row: Period(*row), lambda it: it if it[-1] else it[:-1])
         self.open: dict[int, int] = {}
+        self.drains: set[Drain] = set()
 
     def current(self, session: int) -> Period | None:
         """Return the current period of a session's pool, or None."""
         return self.periods.values[self.open[session],] if session in self.open else None
+
+    def is_drained(self, period: Period, queue: str) -> bool:
+        """Return whether a pool must get no jobs of this queue."""
+        return not self.drains.isdisjoint([(queue, period.host, ""), (queue, period.host, period.name)])
 
     def begin(self, index: int, period: Period) -> None:
         self.periods.put((index,), period)

@@ -19,6 +19,7 @@ from ...protocol.limits import DEMAND_MAX, ITEMS_MAX, RETRY_MAX, STATUSES_MAX
 from ...protocol.operations import NEWEST, OLDEST
 from ...protocol.queue_options import OPTIONS, QUEUE, changeable, option_named, option_text
 from ...protocol.refusal_texts import describe_unknown
+from ...protocol.version import DRAIN_PROTOCOL, PROTOCOLS
 from .. import types
 from ..session.request import Request
 from ..types.checks import how_many
@@ -410,14 +411,21 @@ def report_pool(info: PoolInfo, revision: int, offer: Mapping[str, Any] | None =
     `offer` has the optional request arguments `runs` and `path`, which say what the pool can run.
     """
     args = info._asdict()
-    # The broker fills in `user` and `client`. `code` is added below, because older brokers refuse it.
-    del args["user"], args["client"], args["code"]
+    # The broker fills in some of the fields. `code` is added below, because older brokers refuse it.
+    del args["user"], args["client"], args["failing"], args["drain"], args["code"]
     if revision < HOSTS_REVISION:
         del args["hosts"]
     try:
         yield Request("pool_report", {**args, **(offer or {}), "code": info.code})
     except InvalidArgument:  # a broker older than 0.4.0 refuses the extra arguments
         yield Request("pool_report", args)
+
+
+def drain_pools(op: str, pool: str, revision: int) -> Steps[dict[str, Any]]:
+    """Send `pool_drain` or `pool_resume` for a host or the name of a pool, and return its `host` and `queues`."""
+    if revision < PROTOCOLS[DRAIN_PROTOCOL].revision:
+        raise InvalidArgument("the broker cannot drain pools", "upgrade all its nodes to Penstock 0.7.0 or later")
+    return (yield from ask(op, pool=pool))
 
 
 def list_pools() -> Steps[list[PoolInfo]]:
@@ -453,6 +461,7 @@ def pool_offers(queue: str | None = None) -> Steps[list[PoolOffer]]:
                 frozenset(map(tuple, item.get("runs", ()))),
                 item.get("path", ""),
                 "blocks" in item,
+                item.get("token"),
             )
             for item in body["items"]
             if queue is None or queue in item["queues"]

@@ -25,9 +25,12 @@ if TYPE_CHECKING:
 
 NO_CONSUMER = "no_consumer"
 # reason codes of `Job.explain` that persist until someone acts
-NOT_TAKEN = {NO_CONSUMER, "no_taker", "no_room", "paused", "storage_full", "result_queue_full", "result_held"}
+NOT_TAKEN = {
+    NO_CONSUMER, "no_taker", "no_room", "paused", "drained", "other_host", "storage_full", "result_queue_full",
+    "result_held",
+}  # fmt: skip
 # reason codes of a job that may just be waiting for a free worker
-FOR_A_RANK = {NO_CONSUMER, "turn", "behind", "next"}
+FOR_A_RANK = {NO_CONSUMER, "other_host", "turn", "behind", "next"}
 # Warn after this many seconds in which no job has finished. Restarting a pool takes less time than that.
 PATIENCE_S = 3
 LOOK_AGAIN = 10  # the pause between two checks of whether a pool takes the jobs grows by this factor

@@ -124,6 +124,9 @@ class PoolInfo(NamedTuple):
             key.
         client: The pool's id in `Users.clients`.
         code: The version of the pool's code, which is a digest of its source files.
+        failing: The queues with a task that keeps failing in this pool, although it works on other hosts.
+        drain: After `penstock pool drain`, this is `"draining"` until the pool's jobs have finished, and then
+            `"drained"`. It is `"partly drained"` if the pool still takes jobs from another queue, and otherwise empty.
     """
 
     host: str
@@ -145,6 +148,8 @@ class PoolInfo(NamedTuple):
     user: str | None = None
     client: int = 0
     code: str = ""
+    failing: tuple[str, ...] = ()
+    drain: str = ""
 
     def host_of(self, rank: int) -> str:
         """Return the host on which a rank runs."""
@@ -162,13 +167,15 @@ class PoolOffer(NamedTuple):
     """What a pool can run.
 
     `runs` has (queue, task) pairs, and is empty if the pool or the broker is older than 0.4.0. `path` is the PATH in
-    which the pool looks for commands. `runs_blocks` is true if it can run a block of an executor's calls.
+    which the pool looks for commands. `runs_blocks` is true if it can run a block of an executor's calls. `token` has
+    the name and the expiry time of the pool's token, if that expires.
     """
 
     info: PoolInfo
     runs: frozenset[tuple[str, str]]
     path: str
     runs_blocks: bool = False
+    token: tuple[str, int] | None = None
 
 
 class Reason(NamedTuple):

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import builtins
 import pickle
+import socket
 import traceback
 from collections.abc import Mapping
 from typing import Any
@@ -200,6 +201,8 @@ def job_failed(job: str, data: bytes | None, reason: str | None) -> JobFailed:
     error_type, message = str(error.get("type") or ""), str(error.get("message") or reason or "")
     rank = error.get("rank")
     where = f" on rank {rank}" if rank is not None else ""
+    if (host := error.get("host")) and host != socket.gethostname():
+        where += f" of {host}" if where else f" on {host}"
     text = f"job {job} failed{where}: {error_type + ': ' if error_type else ''}{message}"
     rank = rank if isinstance(rank, int) else None
     command = error.get("command")

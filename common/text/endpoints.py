@@ -114,6 +114,12 @@ def parse(endpoint: str) -> Endpoint:
     return Endpoint(host.strip("[]"), port)
 
 
+def is_same_host(one: str, other: str) -> bool:
+    """Return whether two names may mean the same host. One of them may lack the domain."""
+    short, long = sorted((one.strip("[]").lower(), other.strip("[]").lower()), key=len)
+    return short == long or (long.startswith(f"{short}.") and not NUMBER.fullmatch(long.rpartition(".")[2]))
+
+
 def _read(text: object, name: str) -> Endpoint:
     if not isinstance(text, str) or not text.strip():
         raise InvalidArgument(f"{name} is {text!r:.80}", f'give an endpoint, such as "{EXAMPLE}"')

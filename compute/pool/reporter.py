@@ -60,7 +60,8 @@ class PoolReporter:
     def free_elsewhere(self, queue: str, task: str) -> int:
         """Return the most free ranks of another pool that runs this task. The first call only requests the figures."""
         self._wants_others = True
-        able = (it.info for it in self._others if it.info.phase == "ready" and (queue, task) in it.runs)
+        ready = (it for it in self._others if it.info.phase == "ready" and not it.info.drain)
+        able = (it.info for it in ready if (queue, task) in it.runs and queue not in it.info.failing)
         return max((it.ranks - it.busy for it in able if it.in_hand <= it.busy), default=0)
 
     def _run(self) -> None:

@@ -1,4 +1,4 @@
-"""Builds the error of a failed job: a packed dictionary with the type, message, traceback and rank."""
+"""Builds the error of a failed job: a packed dictionary with the type, message, traceback, rank and host."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def _pack_command(error: CommandFailed, rank: int) -> bytes:
     """Return the packed error for a failed command, with the command's output instead of a traceback."""
     outputs = {name: shortened(getattr(error, name), OUTPUT_MAX) for name in ("stdout", "stderr")}
     fields = {"type": error.code, "message": shortened(error.message, MESSAGE_MAX), "rank": rank}
-    return pack({**fields, "command": {"exit_code": error.exit_code, **outputs}})
+    return pack({**fields, "host": socket.gethostname(), "command": {"exit_code": error.exit_code, **outputs}})
 
 
 def pack_error(
@@ -70,6 +70,7 @@ def pack_error(
 ) -> bytes:
     text = text or f"{kind}: {shortened(message, MESSAGE_MAX)}\n"
     error = {"type": kind, "message": message, "traceback": text, "rank": rank, "arguments": arguments}
+    error["host"] = socket.gethostname()
     return pack(fitted(error if pickled is None else error | {"pickle": pickled}))
 
 

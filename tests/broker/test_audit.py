@@ -268,7 +268,7 @@ def test_what_changes_queues_or_users_is_recorded_and_an_operation_is_not_forgot
         "client_kick", "cluster_add", "cluster_remove", "configure", "create", "delete", "group_create",
         "group_delete", "group_retry", "group_seek", "job_cancel", "job_forget", "job_notify", "job_rerun",
         "job_retry", "job_retry_dead",
-        "key_add", "key_remove", "move", "passwords_allow", "pause", "purge", "queue_notify",
+        "key_add", "key_remove", "move", "passwords_allow", "pause", "pool_drain", "pool_resume", "purge", "queue_notify",
         "restore", "restore_answers", "restore_other",
         "resume", "role_remove", "role_set", "schedule_add", "schedule_give", "schedule_pause",
         "schedule_remove", "schedule_resume", "schedule_run", "tasks_declare", "trim", "user_remove", "user_set",

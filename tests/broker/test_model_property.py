@@ -829,7 +829,7 @@ ELSEWHERE = {
     "ResolveDependencies", "Measure",
     "Secure", "SetUser", "RemoveUser", "SetRole", "RemoveRole", "AddKey", "RemoveKey", "AllowPasswords",
     "AddRecord", "SaveValue", "Restore", "RestoreAnswers", "RestorePool", "Replace", "DeclareTasks", "Rerun",
-    "NotePool", "LosePool", "SetWatch", "Reclaim", "KeepArray", "ForgetArrays", "StartJobs",
+    "NotePool", "LosePool", "SetWatch", "Reclaim", "KeepArray", "ForgetArrays", "StartJobs", "DrainPools",
     "EndOrphans",  # tests/upgrade covers this command.
     "PutValue", "ReleaseValues", "FreeValue",  # The simulation and tests/executor/values cover these.
 }  # fmt: skip

@@ -118,6 +118,7 @@ EXAMPLES: dict[type[Any], st.SearchStrategy[Any]] = {
     cmd.NotePool: st.builds(
         cmd.NotePool, numbers, text, text, numbers, texts, numbers, st.sampled_from([(), ((1, "a"), (2, None))])
     ),
+    cmd.DrainPools: st.builds(cmd.DrainPools, st.just((("q", "n1", ""),)), st.booleans()),
     cmd.LosePool: st.builds(cmd.LosePool, numbers, numbers),
     cmd.Reclaim: st.builds(cmd.Reclaim, text, st.just(7), st.just(((0, 2, 1, 0),)), st.just(1_000)),
     cmd.SetWatch: st.builds(cmd.SetWatch, text, st.booleans()),

@@ -336,3 +336,16 @@ def _(right, scan, value, now_ms):
 )
 def _(right, values):
     values._references.dropped = []
+
+
+# -- hosts -------------------------------------------------------------------------------------------------------------
+
+
+@plant("a drained pool gets jobs", 42, "penstock.broker.node.leasing.Leasing._is_drained", feature="hosts")
+def _(right, leasing, session, queue):
+    return False
+
+
+@plant("a retry waits for all hosts", 42, "penstock.broker.node.bad_hosts.BadHosts._awaited_hosts", feature="hosts")
+def _(right, hosts, session, queue, item, offset):
+    return {"another host"} if item.failures > 2 else right(hosts, session, queue, item, offset)

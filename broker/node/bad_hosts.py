@@ -1,0 +1,214 @@
+"""Keeps a host on which a task fails from using up the attempts of its jobs. Such a host is always free for more.
+
+- A job that has failed on a host is left to the other hosts for a while. The host takes other jobs meanwhile.
+- A pool that only fails a user's task, while other hosts complete it, tries that task less and less often.
+
+Only the primary decides this, and it stores nothing. See docs/internals/decisions/0065-hosts.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from ...peers import commands as cmd
+from ...protocol.limits import WANTED_MAX
+from ..queues.job_records import NACKED
+from ..queues.kind_index import Wanted
+from ..queues.message_ranges import READY, Failure, PendingRange
+from ..queues.queue import Queue
+from ..queues.submitters import user_of
+from .pool_reports import PoolReports
+from .turn_context import TurnContext
+from .wait_queues import Key
+
+FEW: Final = 3  # This many equal outcomes in a row are no longer taken for chance.
+MANY: Final = 10  # A pool that has failed this many different jobs in a row may be on a bad host.
+# How long a retry waits for another host: if the fault seems to be the job's, if nothing is known, and if the fault
+# seems to be the host's.
+BRIEF_MS, UNSURE_MS, LONG_MS = 5_000, 300_000, 86_400_000
+PAUSE_MAX_MS: Final = 300_000
+REPORTED_MS: Final = 3_600_000  # A pool is reported as failing for this long after its latest failure.
+
+
+class Work(NamedTuple):
+    """The jobs that one user has submitted to one task. Only their outcomes are compared with each other."""
+
+    queue_id: int
+    user: int
+    task: str | None
+
+
+@dataclass(slots=True)
+class Score:
+    """How one kind of `Work` has fared in one pool."""
+
+    done_ms: int = 0  # The time of the latest success.
+    in_row: int = 0  # The number of successes since the latest failure.
+    failed: set[int] = field(default_factory=set)  # Up to MANY jobs that have failed since the latest success.
+    first_ms: int = 0  # The time of the first of these failures.
+    last_ms: int = 0  # The time of the last of these failures, or of the try that has ended a pause.
+
+    @property
+    def is_proven(self) -> bool:
+        return bool(self.done_ms) and len(self.failed) < FEW
+
+    def is_outlier(self, elsewhere: Iterable[Score]) -> bool:
+        """Return whether this pool only fails, and the other hosts that have succeeded meanwhile only succeed."""
+        active = [it for it in elsewhere if it.done_ms > self.first_ms]
+        return len(self.failed) == MANY and bool(active) and all(it.in_row >= FEW for it in active)
+
+
+class Taker(NamedTuple):
+    """A running pool that accepts a certain job."""
+
+    session: int
+    owner: str
+    host: str
+    score: Score
+
+
+class Verdict(NamedTuple):
+    """Whether a pool may lease the jobs of one user from some offset up to `end`."""
+
+    end: int
+    is_allowed: bool
+    user: int
+
+
+class BadHosts:
+    """Decides which jobs a pool does not get. `latest` has the sources of each session's latest pull."""
+
+    def __init__(self, context: TurnContext, reports: PoolReports, latest: Mapping[int, Sequence[Key]]) -> None:
+        self._context, self._reports, self._latest = context, reports, latest
+        self.scores: dict[int, dict[Work, Score]] = {}  # They are kept by session, so a restart clears a pool's record.
+
+    def count_outcome(self, session: int, command: cmd.Complete | cmd.Nack | cmd.Reject) -> None:
+        """Count what a pool reports. Call this before the command is applied, because it may end the lease."""
+        state, now_ms = self._context.state, self._context.now_ms
+        if (lease := state.leases.get(command.lease)) is None or lease.session != session:
+            return
+        queue, scores = state.queues.of(lease), self.scores.setdefault(session, {})
+        if len(scores) > WANTED_MAX:
+            scores.clear()
+        for offset, count in command.ranges[:MANY]:
+            score = scores.setdefault(_find_work(queue, offset)[0], Score())
+            if type(command) is cmd.Complete:
+                score.done_ms, score.in_row = now_ms, score.in_row + count
+                score.failed.clear()
+            else:
+                score.first_ms, score.last_ms, score.in_row = score.first_ms if score.failed else now_ms, now_ms, 0
+                score.failed.update(range(offset, offset + min(count, MANY - len(score.failed))))
+
+    def may_withhold(self, session: int, queue: Queue) -> bool:
+        """Return whether `judge` has to be asked about the jobs for this session. This is a quick check."""
+        pools = self._context.state.pools
+        if (own := pools.current(session)) is None or "" not in queue.groups:
+            return False
+        if not queue.groups[""].pending.failed and not any(self._streaks(session, queue)):
+            return False
+        return any(it and it.host != own.host and queue.name in it.queues for it in map(pools.current, pools.open))
+
+    def judge(self, session: int, queue: Queue, first: int, end: int) -> Verdict:
+        """Decide about the first of the ready jobs [first, end), and about the following jobs that are like it."""
+        now_ms, (work, stop) = self._context.now_ms, _find_work(queue, first)
+        end, item = min(end, stop or end), queue.groups[""].pending.at(first)
+        if item is not None and (record := queue.job_records.at(first)) is not None:
+            end = min(end, record.end)
+            if self._awaited_hosts(session, queue, item, first):
+                return Verdict(end, False, work.user)
+        score = self.scores.get(session, {}).get(work)
+        if score is None or len(score.failed) < MANY:
+            return Verdict(end, True, work.user)
+        host = self._host_of(session)
+        if not score.is_outlier(it.score for it in self._takers(queue, first) if it.host != host):
+            return Verdict(end, True, work.user)
+        # A pause is as long as the failures have lasted. So it doubles, and a mistaken pause is short.
+        if now_ms < score.last_ms + min(max(1, score.last_ms - score.first_ms), PAUSE_MAX_MS):
+            return Verdict(end, False, work.user)
+        score.last_ms = now_ms
+        return Verdict(first + 1, True, work.user)
+
+    def explain(self, queue: Queue, offset: int) -> str:
+        """Return a sentence if a waiting job is left to other hosts, or else ""."""
+        if "" not in queue.groups or (item := queue.groups[""].pending.at(offset)) is None:
+            return ""
+        failures = {it.owner: it for it in _failures(queue, offset)}
+        for taker in self._takers(queue, offset) if failures else ():
+            if taker.owner in failures and (hosts := self._awaited_hosts(taker.session, queue, item, offset)):
+                others, reason = " or ".join(sorted(hosts)[:MANY]), failures[taker.owner].reason
+                return f"it waits for a free rank on {others}, because it has failed on {taker.host} with {reason}"
+        return ""
+
+    def is_failing(self, session: int, queue: Queue) -> bool:
+        """Return whether a pool has lately failed many jobs of a task in a row, while they work on other hosts."""
+        host, now_ms = self._host_of(session), self._context.now_ms
+        return any(
+            score.is_outlier(it[work] for id, it in self.scores.items() if work in it and self._host_of(id) != host)
+            for work, score in self._streaks(session, queue)
+            if now_ms < score.last_ms + REPORTED_MS
+        )
+
+    def _streaks(self, session: int, queue: Queue) -> Iterator[tuple[Work, Score]]:
+        scores = self.scores.get(session, {}).items()
+        return ((work, score) for work, score in scores if len(score.failed) == MANY and work.queue_id == queue.id)
+
+    def _host_of(self, session: int) -> str:
+        period = self._context.state.pools.current(session)
+        return "" if period is None else period.host
+
+    def _awaited_hosts(self, session: int, queue: Queue, item: PendingRange, offset: int) -> set[str]:
+        """Return the hosts to which a pool must leave a failed job for now. The set is empty if it may take the job."""
+        failures = _failures(queue, offset)
+        # The other pools may keep returning the job, for example because it needs more ranks than they have.
+        if not failures or item.attempt - failures[-1].attempt >= MANY:
+            return set()
+        takers, owners, host = self._takers(queue, offset), {it.owner for it in failures}, self._host_of(session)
+        tried = {it.host for it in takers if it.owner in owners}
+        if host not in tried:
+            return set()
+        awaited, wait_ms = {it.host for it in takers} - tried, BRIEF_MS
+        if not any(it.score.is_proven for it in takers if it.host == host):
+            working = {
+                it.host
+                for it in takers
+                if it.score.is_proven or (it.host not in tried and self._is_at_work(it, queue, offset))
+            }
+            awaited, wait_ms = awaited | working, LONG_MS if working else UNSURE_MS if len(tried) == 1 else BRIEF_MS
+        since_ms = max(failures[-1].at_ms, queue.clock.stamp_ms(item.due_ms) if item.due_ms > READY else 0)
+        return awaited if self._context.now_ms < since_ms + wait_ms else set()
+
+    def _is_at_work(self, taker: Taker, queue: Queue, offset: int) -> bool:
+        """Return whether a pool holds jobs like this one, and is not known to fail them."""
+        state, kinds = self._context.state, queue.groups[""].kinds
+        leases = (state.leases[id] for id in state.sessions[taker.session].leases.values())
+        held = (kinds.number_at(it.spans[0].first) for it in leases if it.queue_id == queue.id)
+        return len(taker.score.failed) < FEW and kinds.number_at(offset) in held
+
+    def _takers(self, queue: Queue, offset: int) -> list[Taker]:
+        state, work, found = self._context.state, _find_work(queue, offset)[0], []
+        kind = queue.groups[""].kinds.between(offset, offset + 1)
+        state.work += 1 + len(state.pools.open)
+        for session in state.pools.open:  # Unlike the reports and the pulls, this is known right after a failover.
+            period = state.pools.current(session)
+            if period is None or queue.name not in period.queues or state.pools.is_drained(period, queue.name):
+                continue
+            filters = [Wanted(self._reports.tasks_of(session, queue.name))]
+            if session in self._latest:
+                filters = [wanted for name, _, wanted, *_ in self._latest[session] if name == queue.name]
+            if self._reports.takes_jobs(session) and any(it.accepts(kind) for it in filters):
+                score = self.scores.get(session, {}).get(work) or Score()
+                found.append(Taker(session, period.owner, period.host, score))
+        return found
+
+
+def _find_work(queue: Queue, offset: int) -> tuple[Work, int | None]:
+    """Return the user and the task of a job, and an offset up to which they stay the same, if there is a change."""
+    origin, stop = queue.submitters.run_at(offset)
+    return Work(queue.id, user_of(origin.submitter), origin.task), stop
+
+
+def _failures(queue: Queue, offset: int) -> list[Failure]:
+    record = queue.job_records.at(offset)
+    return [it for it in record.failures if it.how == NACKED] if record is not None else []

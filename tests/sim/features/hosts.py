@@ -1,0 +1,114 @@
+"""Pools on three hosts, of which one fails every job, and an operator who drains them: no job waits forever."""
+
+from penstock.peers.commands import DrainPools, EndSession, LosePool, NotePool, Pull
+
+from ..consumers import LATER_MS, Asker, LeaseConsumer, Sender
+from ..ledger import DONE, none_lost, one_at_a_time
+from .feature import Feature, queue
+
+QUEUES = _, FAIR, KEYED = "bench", "fair-bench", "keyed-bench"
+HOSTS = ("ash", "birch", "rotten")
+REPORT_MS = 1_000
+
+
+class Student(Sender):
+    """The last part of a job's id says how often the job fails, wherever it runs."""
+
+    def send(self):
+        name = self.random.choice(QUEUES)
+        ids = [f"{id}|{self.random.choice((0, 0, 0, 1, 3))}" for id in self.fresh_ids(self.random.choice((1, 1, 4)))]
+        headers = [{"penstock-key": self.random.choice("abcdef")} for _ in ids] if name == KEYED else None
+        self.publish(ids, {"tenant": self.random.choice("xy")} if name == FAIR else {}, headers=headers, queue=name)
+
+
+class Ash(LeaseConsumer):
+    queues, host = QUEUES, HOSTS[0]
+    ops = ("release", "extend", "forget", *["complete"] * 9)
+    _report_ms = 0
+
+    def act(self, now_ms):
+        if now_ms >= self._report_ms and self.under_way < 8:
+            self._report_ms = now_ms + REPORT_MS
+            about = dict.fromkeys(("pid", "ranks", "busy", "in_hand", "done", "failed", "started_ms"), 1)
+            about |= {"queues": QUEUES, "host": self.host, "name": "p", "phase": "ready", "tasks": ""}
+            self.ask("pool_report", about, lambda request: None)
+        return min(super().act(now_ms), max(self._report_ms, now_ms + 100))
+
+    def fails(self, id, failures):
+        return failures < int(id.rpartition("|")[2])
+
+    def settle(self, plan, args):
+        if plan["op"] != "complete":
+            super().settle(plan, args)
+            return
+        for offset, id in enumerate(plan["ids"], plan["ranges"][0][0]):
+            op = "nack" if self.fails(id, plan["failures"]) else "complete"
+            super().settle(plan | {"op": op, "ids": [id], "ranges": [[offset, 1]]}, args | {"ranges": [[offset, 1]]})
+
+
+class Birch(Ash):
+    host = HOSTS[1]
+
+
+class Rotten(Ash):
+    host = HOSTS[2]
+
+    def fails(self, id, failures):
+        return True
+
+
+class Caretaker(Asker):
+    """Drains and resumes hosts at random. In the end, it resumes one good host and leaves the others as they are."""
+
+    _due_ms, _is_resumed = 0, False
+
+    def act(self, now_ms):
+        if self._is_resumed:
+            return LATER_MS
+        if now_ms >= self._due_ms and not self.under_way:
+            self._due_ms = now_ms + self.random.randrange(100, 1_500)
+            if self.world.is_ending:
+                self.do("pool_resume", {"pool": HOSTS[0]}, self._note_resumed)
+            else:
+                op = self.random.choice(("pool_drain", "pool_resume", "pool_resume"))
+                self.do(op, {"pool": self.random.choice(HOSTS)})
+        return max(self._due_ms, now_ms + 100)
+
+    def _note_resumed(self, asked):
+        self._is_resumed = asked.fate == DONE or asked.code in ("NotFound", "InvalidArgument")
+
+
+def judge(ledger):
+    for name in QUEUES:
+        yield from one_at_a_time(ledger, name)
+        yield from none_lost(ledger, name)
+    hosts, drained = {}, set()
+    for entry in ledger.entries:
+        match command := entry.command:
+            case NotePool():
+                hosts[command.session] = command.host
+            case LosePool() | EndSession():
+                hosts.pop(command.session, None)
+            case DrainPools():
+                pairs = {(name, host) for name, host, _ in command.drains}
+                drained = drained | pairs if command.is_drained else drained - pairs
+            case Pull() if (command.queue, hosts.get(entry.session)) in drained:
+                yield f"entry {entry.index} leases jobs of {command.queue} to the drained host {hosts[entry.session]}"
+    order, given = {}, ledger.given(KEYED)
+    for asked in sorted(ledger.done("complete", queue=KEYED), key=lambda it: it.index):
+        for offset in asked.offsets:
+            key = given[offset][0].headers["penstock-key"]
+            if order.get(key, -1) > offset:
+                yield f"{KEYED}/{offset} was completed after {KEYED}/{order[key]}, which has the same key"
+            order[key] = offset
+
+
+HOSTS_OF_POOLS = Feature(
+    "hosts",
+    tuple(
+        queue(name, max_failures=None, **options)
+        for name, options in zip(QUEUES, ({}, {"fair_by": "tenant"}, {"ordered_by": "key"}), strict=True)
+    ),
+    (Student, Ash, Birch, Rotten, Caretaker),
+    judge,
+)
