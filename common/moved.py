@@ -54,6 +54,7 @@ _MOVED: Final = {
 }
 _RENAMED: Final = {
     "alloc.for_programs": "executor.cluster.decisions",
+    "broker.storage.file_system": "common.system.file_system",
     "cli.local.private_pool": "executor.local.process",
     "client.code.cluster": "executor.cluster_settings",
     "client.code.local_broker": "executor.local.broker",

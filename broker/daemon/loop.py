@@ -21,6 +21,7 @@ import time
 from pathlib import Path
 
 from ...common.sockets.open_files import raise_file_limit
+from ...common.system.file_system import file_system_of
 from ...common.units import duration_text
 from ...peers.entry import CorruptEntry
 from ...protocol.users.addresses import ADDRESS_FILE
@@ -31,7 +32,6 @@ from ..node.turn_context import Counters
 from ..replication.cluster_log import ClusterLog
 from ..storage import damaged_entries
 from ..storage.data_folder import StartError
-from ..storage.file_system import file_system_of
 from ..storage.late_files import LateFiles
 from ..storage.recovery import load_state_machine
 from ..storage.store import Store

@@ -15,8 +15,8 @@ from typing import NamedTuple
 
 from ...common.durable_file import sync_folder
 from ...common.system import system
+from ...common.system.file_system import file_system_of
 from .batch_jobs import has_ended, own_job
-from .file_system import file_system_of
 
 HOST = "daemon.host"
 

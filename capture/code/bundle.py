@@ -21,7 +21,7 @@ class Bundle(NamedTuple):
 
     modules: Sources
     directory: str = ""  # the working directory
-    inode: int = 0  # the working directory's inode; a pool that sees the same inode shares the disk
+    inode: int = 0  # the working directory's inode
     path: tuple[str, ...] = ()  # the program's own directories in `sys.path`
     needed: tuple[str, ...] = ()  # the top-level modules that the submitted calls refer to
     script: Source | None = None  # only the script's functions and classes, for tracebacks
@@ -37,6 +37,7 @@ class Bundle(NamedTuple):
     variables_file: str = ""  # a temporary JSON file that has `variables`, so that a study does not store them
     is_local: bool = False  # true for the pool of `Executor.local`
     generation: int = 0  # a number that the program raises to get new worker processes
+    disk: tuple[Any, ...] = ()  # the result of `identify_disk` for the working directory, from 0.7.0 on
 
     @property
     def version(self) -> str:

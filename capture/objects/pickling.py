@@ -27,7 +27,8 @@ from importlib import import_module
 from types import BuiltinFunctionType, CellType, CodeType, FunctionType, ModuleType, SimpleNamespace
 from typing import Any, Final, NamedTuple
 
-from ...common.moved import keep_stored_names
+from ...common.moved import keep_stored_names, stored_name
+from ...common.system.file_system import identify_disk
 from ...common.warnings import warn_once
 from ...protocol.large_values import LARGE_BYTES
 from ...protocol.markers import MISPLACED, BaseHandle, is_task
@@ -579,7 +580,11 @@ def _mapped(array: Any, findings: Findings) -> tuple[Any, ...]:
     if array.flags.writeable and not is_shared and array.nbytes <= MAPPED_BYTES_MAX:
         return numpy.asarray, (plain,)  # send a copy of the array, since the file may change before the call runs
     start = whole.offset + array.ctypes.data - whole.ctypes.data
-    place = os.fspath(array.filename), os.stat(array.filename).st_ino, start, array.dtype, array.shape, array.strides
+    path = os.fspath(array.filename)
+    # A pool before 0.7.0 lacks `own_inode`. It calls `{}.get` instead, which returns the inode unchanged.
+    check = Reduced(getattr, (Reduced(import_module, (stored_name(unpickling.__name__),)), "own_inode", {}.get))
+    inode = Reduced(operator.call, (check, (path, identify_disk(path)), os.stat(path).st_ino))
+    place = path, inode, start, array.dtype, array.shape, array.strides
     contents = plain if findings.sends_mapped and array.nbytes <= MAPPED_BYTES_MAX else None
     return unpickling.mapped, (*place, is_shared, contents)
 

@@ -252,6 +252,16 @@ def sentinel(number: int) -> object:
     return _current.get().sentinels.setdefault(number, object())
 
 
+def own_inode(place: tuple[str, Sequence[Any]], inode: int) -> int:
+    """Return the inode of the program's file, or -1 if its path leads to another disk here. `place` has both."""
+    from ...common.system.file_system import is_same_disk
+
+    try:
+        return inode if is_same_disk(*place) else -1
+    except OSError:
+        return -1
+
+
 def mapped(
     path: str, inode: int, start: int, dtype: Any, shape: Any, strides: Any, is_shared: bool, contents: Any
 ) -> Any:

@@ -18,6 +18,7 @@ from ...capture.code.bundle import BUNDLE_BYTES_MAX, Bundle, digest_of, only_dig
 from ...capture.code.modules import Source, Sources, loaded_modules, own_path, reachable, script, sources_of, stamp_of
 from ...capture.code.surroundings import definitions_in, imports_of, library_versions, matching_files, named_variables
 from ...common.errors import InvalidArgument, LimitReached, PermissionDenied, ProtocolError, TooLarge
+from ...common.system.file_system import identify_disk
 from ...common.units import duration_ms, moment_ms, size_text
 from ...protocol.bundles import Reference
 from ...protocol.headers import BUNDLE, BUNDLED, TARGET, VALUES
@@ -239,6 +240,7 @@ class Program:
             self._sources,
             directory=self.directory,
             inode=os.stat(self.directory).st_ino,
+            disk=identify_disk(self.directory),
             path=tuple(own_path()),
             needed=tuple(sorted({name.partition(".")[0] for name in self._names if name in self._sources})),
             libraries=self._libraries(),

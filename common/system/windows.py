@@ -24,6 +24,10 @@ def cores() -> int:
     return os.cpu_count() or 1
 
 
+def mounts() -> list[tuple[str, str, str]]:
+    return []
+
+
 def namespace(kind: str) -> tuple[str, int]:
     return "", 0
 

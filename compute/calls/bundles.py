@@ -23,6 +23,7 @@ from ...capture.code import modules
 from ...capture.code.frozen import FrozenModules, root_of, show_in_tracebacks
 from ...capture.code.modules import Source, Sources
 from ...common.errors import InvalidArgument, shown
+from ...common.system.file_system import is_same_disk
 from ...protocol.bundles import Reference
 from ..tasks.job_metadata import JobMetadata
 from ..tasks.saved_values import JobOrigin
@@ -45,9 +46,10 @@ def fetch_bundle(origin: JobOrigin, reference: Reference, job: JobMetadata | Non
     return bundle
 
 
-def enter(bundle: Bundle, cache: Path, own: FrozenModules | None) -> None:
+def enter(bundle: Bundle, cache: Path, own: FrozenModules | None) -> Path | None:
     """Switch this process permanently to a bundle's code. `own` is the import finder for the pool's own code.
 
+    Returns the directory into which the bundle was unpacked, or None if this host has the program's files.
     Raises InvalidArgument if a path in the bundle would escape the `cache` directory.
     """
     importlib.import_module(".program_state", __package__)  # The bundle could hide standard modules that it needs.
@@ -81,6 +83,7 @@ def enter(bundle: Bundle, cache: Path, own: FrozenModules | None) -> None:
     time.tzset()
     if 0 < bundle.log_level < logging.getLogger().level:
         logging.getLogger().setLevel(bundle.log_level)
+    return None if local_path is str else tree
 
 
 def place_of_script(bundle: Bundle, cache: Path) -> str | None:
@@ -123,14 +126,15 @@ def bundled_task(target: Any) -> Task[..., Any]:
 def _is_here(bundle: Bundle) -> bool:
     """Return whether this host has the submitting program's directory, with the bundle's modules and data files."""
     try:
-        is_same_disk = os.stat(bundle.directory).st_ino == bundle.inode and os.access(bundle.directory, os.X_OK)
+        is_shared = os.stat(bundle.directory).st_ino == bundle.inode and os.access(bundle.directory, os.X_OK)
+        is_shared = is_shared and (bundle.is_local or not bundle.disk or is_same_disk(bundle.directory, bundle.disk))
         has_files = all(
             os.path.getsize(path) == len(data) and Path(path).read_bytes() == data for path, data in bundle.files
         )
     except OSError:
         return False
     paths = [source.path for source in (*bundle.modules.values(), bundle.script) if source is not None]
-    if is_same_disk and (not paths or any(map(os.path.exists, paths))):
+    if is_shared and (not paths or any(map(os.path.exists, paths))):
         return True
     return has_files and all(map(os.path.exists, paths))
 

@@ -26,6 +26,7 @@ from .listed_values import buffer_of
 if TYPE_CHECKING:
     from ...capture.code.bundle import Bundle
     from ...capture.objects.unpickling import Fetch, Namespace
+    from .lost_files import LostFiles
     from .program_state import ProgramStates
 
 CALLS_USER_CODE = True  # `capture/inputs/origins.py` counts what the called code reads as an input.
@@ -61,6 +62,7 @@ class Programs:
         self._agreed: object = None  # the circumstances of the latest comparison, if it has found no difference
         self.is_pool = False
         self.entered: Entered | None = None
+        self.lost_files: LostFiles | None = None  # This is set if the bundle had to be unpacked.
         self.initializer: Any = None  # the latest initializer that has run in this process
         self._state = ""  # the header of the latest state that this process has taken
         self._failures: dict[str, str] | None = None  # the values that it could not take, if it gets values

@@ -12,6 +12,7 @@ from ...protocol.headers import BUNDLED, TARGET, without_suffix
 from ...protocol.log_lines import NOTE
 from ..calls.bundles import bundled_task, enter, fetch_bundle
 from ..calls.functions import bundle_to_enter
+from ..calls.lost_files import LostFiles
 from ..calls.programs import Entered, programs
 from ..process.process_state import ProcessState
 from ..process.read_files import ReadFiles
@@ -99,7 +100,9 @@ class BundledJobs:
                 f"give the pool the right pull:{reference.queue}, or submit the job again to the pool's queue",
             ) from error
         cache = self._settings.cache_of(reference.digest)
-        enter(bundle, cache, self._own)
+        tree = enter(bundle, cache, self._own)
+        count = len({path for path, _ in (*bundle.modules.values(), *bundle.files)})
+        programs.lost_files = None if tree is None else LostFiles(tree, count)
         self._read = None if bundle.only_for else ReadFiles([self._settings.folder])
         programs.entered = Entered(reference.digest, bundle, cache, keep_state)
         self._digest = reference.digest

@@ -116,6 +116,8 @@ class CallScope:
             if self._loader.is_of_program:
                 programs.compare_state()  # The call may have imported more modules.
                 programs.compare_libraries()
+            if programs.lost_files is not None:
+                programs.lost_files.warn(self._running)
 
     def _leave_function(self, call: LoadedCall, error: BaseException | None) -> None:
         """End the guard of an MPI call, and raise the function's exception if there is one."""

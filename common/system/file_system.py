@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import os
+import socket
+from collections.abc import Sequence
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
-from ...common.system import system
+from . import system
 
 NETWORK = {
     "nfs", "nfs4", "cifs", "smb3", "lustre", "gpfs", "beegfs", "ceph", "panfs", "afs", "wekafs", "pvfs2", "gfs2",
@@ -48,3 +51,20 @@ def file_system_of(folder: Path) -> FileSystem:
         if len(point) >= longest and folder.is_relative_to(point):
             found, longest = FileSystem(kind, frozenset(options.split(","))), len(point)
     return found
+
+
+def identify_disk(path: str) -> tuple[str, str, int, bool]:
+    """Return what `is_same_disk` needs elsewhere: the host, its kernel, the device, and whether that is shared."""
+    return socket.gethostname(), system.namespace("pid")[0], os.stat(path).st_dev, file_system_of(Path(path)).is_shared
+
+
+def is_same_disk(path: str, theirs: Sequence[Any]) -> bool:
+    """Return whether `path` may be on the disk that `identify_disk` has described in another process.
+
+    Equal inode numbers do not prove that, because hosts that were made from one image have them too.
+    """
+    (host, kernel, device, is_shared), (our_host, our_kernel, our_device, is_ours_shared) = theirs, identify_disk(path)
+    if kernel == our_kernel and device == our_device:
+        return True
+    # A file server sees a local disk where its clients see a shared one. With an equal name, the host has rebooted.
+    return bool(is_shared or is_ours_shared or (kernel != our_kernel and host == our_host))

@@ -1,0 +1,52 @@
+"""Warns if calls write files into an unpacked bundle, which the pool deletes later."""
+
+from __future__ import annotations
+
+import os
+import socket
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from ...protocol.bundles import reference_in
+from ...protocol.log_lines import NOTE
+from ..tasks.current_job import Running
+
+TICK_NS: Final = 20_000_000  # A second change within this time may leave the change time of a path as it is.
+
+
+class LostFiles:
+    """Watches the directory `tree`, into which `count` files of a bundle were unpacked."""
+
+    def __init__(self, tree: Path, count: int) -> None:
+        self._tree, self._count, self._unpacked_ns = tree, count, tree.stat().st_ctime_ns
+        self._clean: dict[str, int] = {}  # The change time of each path at the last search that found nothing.
+        self._warned: set[str] = set()
+
+    def warn(self, running: Running) -> None:
+        """Add a warning to the log of a call that has ended, if there are such files. Each program gets only one."""
+        if self._clean and all(_changed_ns(path) == at_ns for path, at_ns in self._clean.items()):
+            return
+        if (reference := reference_in(running.headers)) is None or reference.program in self._warned:
+            return
+        directories, files, self._clean = dict[str, int](), dict[str, int](), {}
+        for directory, inner, names in os.walk(self._tree):
+            inner[:] = [name for name in inner if name != "__pycache__"]
+            directories[directory] = _changed_ns(directory)
+            files |= {path: _changed_ns(path) for path in (os.path.join(directory, name) for name in names)}
+        if len(files) > self._count or any(at_ns > self._unpacked_ns for at_ns in files.values()):
+            self._warned.add(reference.program)
+            running.log([
+                f"{NOTE}calls on {socket.gethostname()} write files into a temporary directory, which the pool will "
+                "delete, because that host lacks the program's directory or has other files in it: return the data, "
+                "or write to an absolute path on a shared disk"
+            ])  # fmt: skip
+        elif max(directories.values(), default=0) + TICK_NS < time.time_ns():
+            self._clean = directories | {path: at_ns for path, at_ns in files.items() if not path.endswith(".py")}
+
+
+def _changed_ns(path: str) -> int:
+    with suppress(OSError):  # Another worker's call has just removed the file.
+        return os.lstat(path).st_ctime_ns
+    return 0
