@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Container, Iterable, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from ..common.text.endpoints import parse
 from ..common.units import age_text, count_text, size_text
 from ..protocol.queue_options import QUEUE
 from .types.queues import QueueInfo
@@ -24,7 +25,9 @@ LOW_ROOM: Final = 1 << 30  # a node gets an alert when it has fewer bytes of dis
 MANY_LEASED: Final = 10_000  # a client gets an alert when it has leased this many messages
 # The alert for a full queue names a client that submitted more than this fraction of the queue's newest jobs.
 MOST: Final = 0.5
-CLUSTER, SCHEDULE, CLIENT = "cluster", "schedule", "client"  # values of `Alert.kind`, besides "queue" and "topic"
+WAITS: Final = "has not started yet; after --join, it waits for a third host"
+# The values of `Alert.kind`, besides "queue" and "topic".
+CLUSTER, SCHEDULE, CLIENT, POOL = "cluster", "schedule", "client", "pool"
 
 
 class Alert(NamedTuple):
@@ -50,14 +53,31 @@ def unfinished(counts: QueueCounts) -> int:
     return counts.ready + counts.delayed + counts.waiting + counts.leased
 
 
+def host_of(member: MemberInfo) -> str:
+    """Return the name by which the other nodes know a node's host, or "" for a broker that runs alone."""
+    return parse(member.listen).host if member.listen else ""
+
+
+def name_node(member: MemberInfo) -> str:
+    """Return a node's number with its host, such as "2 (n2)"."""
+    return f"{member.node} ({host})" if (host := host_of(member)) else str(member.node)
+
+
+def may_wait(cluster: ClusterInfo, member: MemberInfo) -> bool:
+    """Return whether a silent node may be the second host of a cluster, which starts only with the third."""
+    return len(cluster.members) == 2 and not (member.voter or member.match or cluster.answers(member))
+
+
 def of_cluster(cluster: ClusterInfo) -> list[Alert]:
     found = []
     look = "penstock node list"
     if cluster.primary is None:
         found.append(Alert(CLUSTER, "No primary", "no change can be confirmed", True, look))
     for member in cluster.members:
-        name = f"Node {member.node}"
-        if not cluster.answers(member):
+        name = f"Node {name_node(member)}"
+        if may_wait(cluster, member):
+            found.append(Alert(CLUSTER, name, WAITS, False, look))
+        elif not cluster.answers(member):
             heard = "" if member.heard_ms is None else f" for {age_text(member.heard_ms / 1000)}"
             found.append(Alert(CLUSTER, name, f"down{heard}", True, look))
         elif member.room_bytes is not None and member.room_bytes < LOW_ROOM:
@@ -84,7 +104,9 @@ def risk_of(cluster: ClusterInfo) -> str:
         why = f"only {_nodes(voters)} {'has' if len(voters) == 1 else 'have'} a vote"
     learners = [member for member in cluster.members if not member.voter]
     silent = [member for member in learners if not cluster.answers(member)]
-    if silent:
+    if any(may_wait(cluster, member) for member in silent):
+        remedy = f"{_nodes(silent)} {WAITS}"
+    elif silent:
         remedy = (
             f"{_nodes(silent)} would get one, but the primary does not reach {'it' if len(silent) == 1 else 'them'}"
         )
@@ -98,7 +120,7 @@ def risk_of(cluster: ClusterInfo) -> str:
 
 
 def _nodes(members: Sequence[MemberInfo]) -> str:
-    numbers = ", ".join(str(member.node) for member in members)
+    numbers = ", ".join(map(name_node, members))
     return f"node {numbers}" if len(members) == 1 else f"nodes {numbers}"
 
 
@@ -118,6 +140,15 @@ def of_schedules(stopped: Iterable[str]) -> list[Alert]:
         Alert(SCHEDULE, f"Schedule {name}", "has paused itself", True, f"penstock schedule show {name}")
         for name in stopped
     ]
+
+
+def of_pools(pools: Iterable[PoolInfo]) -> list[Alert]:
+    """Return alerts for the hosts on which a task keeps failing, although it works elsewhere."""
+    return [
+        Alert(POOL, f"Host {host}", f"keeps failing jobs of {queue}, while other hosts complete them", True,
+              f"penstock events job.failed job.dead --about {queue} --after earliest")
+        for host, queue in sorted({(it.host, queue) for it in pools for queue in it.failing})
+    ]  # fmt: skip
 
 
 def of_clients(clients: Iterable[ClientInfo]) -> list[Alert]:
@@ -158,7 +189,10 @@ def explained(alert: Alert, info: QueueInfo | TopicInfo, pools: Sequence[PoolInf
         return alert
     if info.consumers == 0:
         return alert._replace(text=f"{alert.text}, no consumer")
-    working = [pool for pool in pools if info.name in pool.queues]
+    serving = [pool for pool in pools if info.name in pool.queues]
+    working = [pool for pool in serving if pool.drain not in ("draining", "drained")]
+    if serving and not working:
+        return alert._replace(text=f"{alert.text}, its pools are drained", command="penstock pool list")
     running = [it for pool in working for it in pool.workers if it.since_ms is not None and it.queue is not None]
     if not running or any(pool.busy < pool.ranks for pool in working):
         return alert

@@ -33,7 +33,7 @@ INCOMING = "incoming"  # A subdirectory for a new data file that is not in use y
 OTHERS = 0o077  # The permission bits for everyone except the owner.
 AT_FIRST = {LOCK, HOST, INCOMING, "lost+found"}  # The files that a directory may contain before it has any data.
 # The files that a node has before its first start, while it founds or joins a cluster.
-OF_JOINING = {".gitignore", "curve.key_secret", "cluster.toml", "address", "pools.token", "console.key"}
+OF_JOINING = {".gitignore", "curve.key_secret", "cluster.toml", "address", "pools.token", "console.key", "host.token"}
 WHEN_USED = {"endpoint", "lock.mdb", RESERVE, JOURNAL}  # Files that show that a directory has held data before.
 
 logger = logging.getLogger("penstock.store")

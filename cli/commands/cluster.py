@@ -13,7 +13,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from ...common.errors import Closed, NoQuorum, NotFound, PenstockError, Timeout
+from ...client.alerts import host_of, may_wait, name_node
+from ...common.errors import Closed, InvalidArgument, NoQuorum, NotFound, PenstockError, Timeout
+from ...common.text.endpoints import is_same_host
 from ...protocol.users.addresses import ADDRESS_FILE
 from ..common import output
 from ..common.exit_codes import NO_PRIMARY, OK, Refused
@@ -33,7 +35,17 @@ LOOK_S: Final = 1.0  # Seconds to wait for a single node, which may be down.
 MEET_S, POLL_S = 3.0, 0.1  # Seconds to wait for a new node to connect, and seconds between checks.
 SNAPSHOT_S: Final = 60.0  # Seconds to wait for a node to write a checkpoint.
 
-node_argument = click.argument("node", type=click.IntRange(min=1))
+
+def node_or_host(text: str | int) -> str | int:
+    """Parse the number of a node, or else return the name of a host."""
+    if not str(text).lstrip("+-").isdecimal():
+        return text
+    if int(text) < 1:
+        raise click.BadParameter(f"{text} is not in the range x>=1.")
+    return int(text)
+
+
+node_argument = click.argument("node", type=node_or_host)
 
 
 @click.group(cls=CommandGroup)
@@ -71,7 +83,7 @@ def status(options: Options) -> int:
 
 
 @cluster.command()
-@node_argument
+@click.argument("node", type=click.IntRange(min=1))
 @click.option(
     "--client",
     required=True,
@@ -138,19 +150,25 @@ def _absence(client: Client, node: int) -> str:
 @node_argument
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @click.pass_obj
-def remove(options: Options, node: int, yes: bool) -> None:
-    """Remove a node permanently.
+def remove(options: Options, node: int | str, yes: bool) -> None:
+    """Remove a node or a host permanently.
 
-    The node's number can never be used again. Prints `spare`, the number of nodes that can still be lost, and a warning
-    if that number is 0. A new node counts only once it has a vote.
+    NODE is a node's number or a host's name. The number can never be used again. Prints `spare`, the number of nodes
+    that can still be lost, and a warning if that number is 0. A new node counts only once it has a vote.
+
+    For a host that runs only a pool, this revokes the host's token, which interrupts its running jobs.
     """
     from ..local.member_care import revoke_tokens_of
 
     with options.connect() as client:
         info = client.cluster()
+        if isinstance(node, str) and not _members_on(info, node):
+            _remove_pool_host(options, client, node, yes)
+            return
         removed = _member(info, node)
+        node, name = removed.node, name_node(removed)
         voters = [member.node for member in info.members if member.voter and member.node != node]
-        confirm(f"Remove node {node} for good? That leaves {len(voters)} nodes with a vote.", yes)
+        confirm(f"Remove node {name} for good? That leaves {len(voters)} nodes with a vote.", yes)
         client.cluster_remove(node)
         try:
             revoke_tokens_of(client, removed)
@@ -161,16 +179,28 @@ def remove(options: Options, node: int, yes: bool) -> None:
     warn_of_risk(left)
 
 
+def _remove_pool_host(options: Options, client: Client, host: str, yes: bool) -> None:
+    from ..local.pool_host import find_given_token, find_tokens
+
+    (name, user), *others = find_tokens(client, host) or [find_given_token(client, host)]
+    if others:
+        raise InvalidArgument(f"{host} fits several hosts", "give the whole name, as in `penstock token list`")
+    confirm(f"Revoke the token {name!r}, and so stop the pool of {host}?", yes)
+    client.users.revoke_token(name, user)
+    output.one({"host": host, "removed": True, "token": name}, options.json)
+
+
 @cluster.command()
 @node_argument
 @click.pass_obj
-def transfer(options: Options, node: int) -> None:
+def transfer(options: Options, node: int | str) -> None:
     """Make another node the primary.
 
-    NODE takes over as soon as it has all log entries, and clients reconnect automatically. The exit code is 1 if a
-    different node is the primary afterwards.
+    NODE is a node's number or a host's name. It takes over as soon as it has all log entries, and clients reconnect
+    automatically. The exit code is 1 if a different node is the primary afterwards.
     """
     with options.connect() as client:
+        node = node if isinstance(node, int) else _member(client.cluster(), node).node
         primary = client.cluster_transfer(node)
     if primary != node:
         raise Refused(
@@ -181,9 +211,9 @@ def transfer(options: Options, node: int) -> None:
 
 
 @cluster.command()
-@click.option("--node", "number", type=click.IntRange(min=1), help="Only this node.  [default: all]")
+@click.option("--node", "number", type=node_or_host, metavar="NODE|HOST", help="Only this node.  [default: all]")
 @click.pass_obj
-def snapshot(options: Options, number: int | None) -> int:
+def snapshot(options: Options, number: int | str | None) -> int:
     """Write a checkpoint and delete the log before it.
 
     Nodes do this regularly on their own. Use this command to free space immediately, or to speed up the restart after a
@@ -248,7 +278,8 @@ def node() -> None:
 def list_(options: Options) -> None:
     """List all nodes.
 
-    Queries each node directly. The role is `down` if a node does not answer, and `failed` if it cannot apply its log.
+    Queries each node directly. The role is `down` if a node does not answer, `waiting` if it has joined and waits for a
+    third host, and `failed` if it cannot apply its log.
 
     Columns: node, role, term, applied, lag (log entries it is missing), lag_bytes, heard_ms, pid, endpoint, version (of
     Penstock).
@@ -260,11 +291,11 @@ def list_(options: Options) -> None:
 
 @node.command()
 @click.option(
-    "--node", "number", type=click.IntRange(min=1), help="Number of the node to kill.  [default: the primary]"
+    "--node", "number", type=node_or_host, metavar="NODE|HOST", help="The node to kill.  [default: the primary]"
 )
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @click.pass_obj
-def crash(options: Options, number: int | None, yes: bool) -> None:
+def crash(options: Options, number: int | str | None, yes: bool) -> None:
     """Kill a node's process to test a fail-over.
 
     This works like `kill -9`. The node stays down until you start it again. Prints the node and the id of the killed
@@ -292,14 +323,31 @@ def look(options: Options) -> ClusterInfo:
     """Return the primary's view of the cluster, or the view of the first node that answers if the primary does not."""
     with options.connect(read_only=True) as client:
         info = client.cluster()
+    # A node that was removed or cut off knows no primary, although the others may have one.
+    for member in [it for it in info.members if it.node != info.node] if info.primary is None else ():
+        theirs = _ask(options, member)
+        if (
+            theirs
+            and theirs.primary
+            and (member.node, member.listen) in [(it.node, it.listen) for it in theirs.members]
+        ):
+            if all(it.node != info.node for it in theirs.members):
+                output.note(f"Node {info.node} still runs, although it was removed: stop it.")
+            info = theirs
+            break
     if info.primary is None or info.role == "primary":
         return info
+    # If the primary does not answer, it is down, and the other nodes have not noticed yet.
+    theirs = _ask(options, _member(info, info.primary))
+    return theirs if theirs and theirs.term >= info.term and _is_same(theirs, info) else info
+
+
+def _ask(options: Options, member: MemberInfo) -> ClusterInfo | None:
     try:
-        with _at(options, _member(info, info.primary)).connect(read_only=True) as client:
-            theirs = client.cluster()
+        with _at(options, member).connect(read_only=True) as client:
+            return client.cluster()
     except PenstockError:
-        return info  # The primary is down, and the other nodes have not noticed yet.
-    return theirs if theirs.term >= info.term and _is_same(theirs, info) else info
+        return None
 
 
 def _is_same(one: ClusterInfo, other: ClusterInfo) -> bool:
@@ -310,12 +358,19 @@ def _is_same(one: ClusterInfo, other: ClusterInfo) -> bool:
     return {member.node for member in one.members} == {member.node for member in other.members}
 
 
-def _member(info: ClusterInfo, node: int | None) -> MemberInfo:
-    for member in info.members:
-        if member.node == node:
-            return member
-    known = ", ".join(str(member.node) for member in info.members)
-    raise NotFound(f"node {node} does not belong to the cluster", f"its nodes are {known}")
+def _member(info: ClusterInfo, node: int | str | None) -> MemberInfo:
+    found = _members_on(info, node) if isinstance(node, str) else [it for it in info.members if it.node == node]
+    if not found:
+        known = ", ".join(map(name_node, info.members))
+        raise NotFound(f"node {node} does not belong to the cluster", f"its nodes are {known}")
+    if len(found) > 1:
+        raise InvalidArgument(f"{node} fits the nodes {', '.join(map(name_node, found))}", "give the node's number")
+    return found[0]
+
+
+def _members_on(info: ClusterInfo, host: str) -> list[MemberInfo]:
+    exact = [it for it in info.members if host_of(it) == host]
+    return exact or [it for it in info.members if is_same_host(host, host_of(it))]
 
 
 def _at(options: Options, member: MemberInfo, patience_s: float = LOOK_S) -> Options:
@@ -343,7 +398,9 @@ def _node_row(options: Options, info: ClusterInfo, member: MemberInfo) -> dict[s
         with _at(options, member).connect(read_only=True) as client:
             status = client.status()
     except PenstockError:
-        return row
+        from ..local.port_checks import first_unreachable  # Imported late to keep startup fast.
+
+        return row | {"role": "waiting"} if may_wait(info, member) and not first_unreachable([member.endpoint]) else row
     role = status["role"] if member.voter else "learner"
     if status["failed_entry"] is not None:  # The node has a log entry that it cannot apply.
         role = "failed"

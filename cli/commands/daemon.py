@@ -17,6 +17,7 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from importlib.util import find_spec
+from itertools import filterfalse
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -24,7 +25,7 @@ import click
 from click.core import ParameterSource
 
 from ...broker import config_file
-from ...broker.config import Config, Pool, key_path
+from ...broker.config import CLUSTER_FILE, Config, Pool, key_path
 from ...common.errors import InvalidArgument, NotFound
 from ...common.stderr_log import log_to_stderr
 from ...common.system import system
@@ -34,7 +35,7 @@ from ..common import output
 from ..common.exit_codes import FAILED, Refused
 from ..common.options import DEFAULT_ENDPOINT, DEMO_TASKS, TASKS_HELP, Command, Options
 from ..local.first_process import leave_process_one
-from ..local.node_folder import node_token
+from ..local.node_folder import GENERATED, HOST_TOKEN, node_token
 from ..local.processes import (
     allow_option,
     end_with_parent,
@@ -47,9 +48,11 @@ from ..local.processes import (
     ranks_option,
     reload_option,
     spawn,
+    stop,
 )
 
 if TYPE_CHECKING:
+    from ...compute.loading.task_module import Tasks
     from ...compute.pool.config import PoolConfig, PoolPlan
     from ..local.confinement import Confinement
     from ..local.member_care import MemberCare
@@ -86,6 +89,12 @@ host_option = click.option(
 join_option = click.option(
     "--join", metavar="FILE|-", help="Join a cluster with the invitation in FILE. With -, ask for the invitation."
 )
+systemd_option = click.option(
+    "--systemd", is_flag=True, help="Install this command as a user service that survives logout and reboot."
+)
+requires_option = click.option(
+    "--requires", multiple=True, hidden=True, help="Set by --systemd. Refuse to start if this path is missing."
+)
 config_option = click.option(
     "--config",
     envvar="PENSTOCK_CONFIG",
@@ -101,6 +110,8 @@ config_option = click.option(
 @advertise_option
 @host_option
 @join_option
+@systemd_option
+@requires_option
 @click.option(
     "--pools/--no-pools", default=True, help="Start the pools configured in the [compute] section.  [default: pools]"
 )
@@ -114,6 +125,8 @@ def serve(
     advertise: str | None,
     host: str | None,
     join: str | None,
+    systemd: bool,
+    requires: tuple[str, ...],
     pools: bool,
     parent_pid: int | None,
 ) -> int:
@@ -128,8 +141,13 @@ def serve(
     """
     end_with_parent(parent_pid)
     source, settings = configured(config, data, listen, advertise)
+    _check_service(settings, systemd, requires)
     if pools or parent_pid is None or host or join:  # Otherwise, the parent is the supervisor and has done this.
-        settings, _ = _as_member(source, settings, host, join)
+        settings, care = _as_member(source, settings, host, join)
+        if _is_pool_host(settings):
+            raise Refused(f"{settings.node.data} belongs to a host that runs only a pool", "use `penstock up`")
+        if systemd:
+            return _install_service(source, settings, care)
     if pools and settings.compute.pools:
         return _with_pools(source, settings, settings.compute.pools)
     return _run(source, settings)
@@ -142,6 +160,8 @@ def serve(
 @advertise_option
 @host_option
 @join_option
+@systemd_option
+@requires_option
 @click.option(
     "--queue",
     multiple=True,
@@ -174,6 +194,8 @@ def up(
     advertise: str | None,
     host: str | None,
     join: str | None,
+    systemd: bool,
+    requires: tuple[str, ...],
     queue: tuple[str, ...],
     tasks: str,
     allow: tuple[str, ...],
@@ -190,14 +212,14 @@ def up(
     """Run a broker and a pool of workers with one command.
 
     Without --tasks, the pool runs the demo tasks. Ctrl-C stops both the broker and the pool. Queues and jobs stay in
-    the data directory.
+    the data directory. A host that joins a cluster of three nodes, or joins with a limited token, runs only a pool.
 
     \b
     Examples:
       penstock up
       penstock up --tasks my_tasks --ranks auto
       penstock up --tasks my_tasks --host n1
-      penstock up --tasks my_tasks --join -
+      penstock up --tasks my_tasks --join - --systemd
     """
     from ..local.forked_commands import fork_commands
 
@@ -212,17 +234,20 @@ def up(
     from ..local.supervisor import refuse_second
 
     source, settings = configured(config, data, listen, advertise)
+    _check_service(settings, systemd, requires)
     # Check the setup first. Otherwise the supervisor would keep restarting a pool that cannot run.
     refuse_second(Path(settings.node.data), [tasks])
     with starts_after(settings.node.listen):
         wanted = PoolConfig((), queue, tasks, ranks, mpi=not no_mpi, memory=memory, gpus=gpus)
         plan, lacking = _plan(replace(wanted, allow=allow, allow_commands=allow_commands))
-    settings, care = _as_member(source, settings, host, join)
+    settings, care = _as_member(source, settings, host, join, plan.tasks)
     # With --allow or --allow-commands the pool still serves the demo queue, but the user did not ask for the demo, so
     # the startup message omits it.
     usual = [FUNCTIONS_QUEUE] * bool(allow) + [COMMANDS_QUEUE] * allow_commands
     shown = usual if tasks == DEMO_TASKS and not queue else []
-    confined = _confinement(source, settings, plan) if allow else None
+    confined = _confinement(source, settings, plan, join) if allow else None
+    if systemd:
+        return _install_service(source, settings, care)
     if confined is not None and not queue:
         # The jobs of this pool can edit its code, so an edit must not extend its token to further queues.
         queue = tuple(plan.tasks)
@@ -231,36 +256,105 @@ def up(
     pool = Pool(queue, (tasks,), allow, allow_commands, ranks, memory, gpus, jobs_per_process)
     pool = replace(pool, mpi="auto" if plan.config.mpi else "none")
     is_default = click.get_current_context().get_parameter_source("ranks") is ParameterSource.DEFAULT
+    notes = ([] if shown else lacking) + (_unused_cores(ranks) if is_default else [])
+    if _is_pool_host(settings):
+        return _run_only_pool(options, settings, plan, pool, "+".join(shown), _flags(for_pool), confined, notes)
 
     def ready(endpoint: str, queues: Sequence[str]) -> None:
         if care is not None:
             care.has_greeted.wait(10)
         use = _first_steps(settings, plan, endpoint, shown or queues)
-        notes = ([] if shown else lacking) + (_unused_cores(ranks) if is_default else [])
         output.note("\n".join([*use, *notes, "Ctrl-C stops both."]))
         if options.json:
             output.print_json({"endpoint": endpoint, "queues": queues, "data": settings.node.data})
         if web and find_spec("fastapi") is not None:
-            # The web console's process exits with this process, and prints its URL as soon as it is listening. The URL
-            # contains an access key, which is stored in a file so that the URL stays the same after a restart.
-            key = ("--key-file", str(Path(settings.node.data) / "console.key"))
-            spawn(["web", "--beside-daemon", *key, "--endpoint", _for_web(source, settings, endpoint)])
+            _start_console(source, settings, endpoint, is_service=bool(requires))
 
     return _with_pools(source, settings, (pool,), ready, "+".join(shown), _flags(for_pool), confined)
 
 
 def _as_member(
-    source: str | None, settings: Config, host: str | None, join: str | None
+    source: str | None, settings: Config, host: str | None, join: str | None, tasks: Mapping[str, Tasks] | None = None
 ) -> tuple[Config, MemberCare | None]:
     """Carry out --host and --join. If this start or an earlier one had them, also look after the node's login."""
     is_asked, is_member = host is not None or join is not None, settings.cluster.is_generated
     if not (is_asked or is_member):
         return settings, None
+    from ...broker.storage.data_folder import DATA
+    from ..local.founding import announce, check_name
     from ..local.joining import set_up
     from ..local.member_care import MemberCare
 
-    settings = set_up(source, settings, host, join) if is_asked else settings
-    return settings, MemberCare(settings, key_path(settings, source), not is_member and join is None)
+    before, settings = settings.cluster, set_up(source, settings, host, join, tasks) if is_asked else settings
+    if not settings.cluster.is_generated:
+        return settings, None
+    is_founding = join is None and settings.cluster != before
+    if is_member and not (settings.cluster.join or Path(settings.node.data, DATA).exists()):  # Only its key is left.
+        check_name(own := settings.cluster.peers[0].address)
+        announce(settings, own)
+        is_founding = True
+    return settings, MemberCare(settings, key_path(settings, source), is_founding)
+
+
+def _is_pool_host(settings: Config) -> bool:
+    return not settings.cluster.peers and Path(settings.node.data, HOST_TOKEN).exists()
+
+
+def _run_only_pool(
+    options: Options, settings: Config, plan: PoolPlan, pool: Pool, name: str, flags: Sequence[str],
+    confined: Confinement | None, notes: Sequence[str],
+) -> int:  # fmt: skip
+    from ...broker.storage.data_folder import FolderLock
+    from ..local.pool_host import TokenKeeper
+    from ..local.supervisor import supervise_pool
+
+    def ready(queues: Sequence[str]) -> None:
+        about = f"This host is no node of its cluster, and its pool runs the jobs of {', '.join(queues)}."
+        output.note("\n".join([about, *notes, "Ctrl-C stops it."]))
+        if options.json:
+            output.print_json({"endpoint": None, "queues": queues, "data": settings.node.data})
+
+    log_to_stderr(settings.node.log_level)
+    with FolderLock(data := Path(settings.node.data)):
+        return supervise_pool(pool, name, flags, confined, TokenKeeper(data, plan.tasks, confined).refresh, ready)
+
+
+def _check_service(settings: Config, is_installing: bool, required: Sequence[str]) -> None:
+    """Check that a service can be installed, or that a service which is starting still has its data."""
+    for path in filterfalse(os.path.exists, required):
+        hint = "mount its disk. If the data is lost, run the command with --systemd again, and with --join in a cluster"
+        raise Refused(f"{path} is missing, and a service does not start with other data", hint)
+    if is_installing:
+        system.require_linux("--systemd")
+        from ...broker.storage.data_folder import FolderLock, StartError
+        from ..local.user_service import enable_lingering, name_unit
+
+        try:
+            FolderLock(data := Path(settings.node.data)).close()
+        except StartError as error:
+            hint = f"{error.hint}. To stop its service, run `systemctl --user stop {name_unit(data)}`"
+            raise Refused(error.message, hint) from error
+        enable_lingering()
+
+
+def _install_service(source: str | None, settings: Config, care: MemberCare | None) -> int:
+    """Install the command as a service. A new cluster first runs here, because a service never invites other hosts."""
+    from ...broker.storage.data_folder import DATA
+    from ..local.user_service import install
+
+    if care is not None and care.is_founding:
+        daemon = spawn(_serve_arguments(source, settings))
+        try:
+            while not care.has_greeted.wait(0.1):
+                if daemon.poll() is not None:
+                    return FAILED  # The broker has already printed the reason.
+        finally:
+            stop(daemon)
+    data = Path(settings.node.data)
+    install(
+        data, source, [path for name in (CLUSTER_FILE, DATA, HOST_TOKEN) if (path := data / name).exists()] or [data]
+    )
+    return 0
 
 
 def _is_joining(settings: Config) -> bool:
@@ -299,12 +393,18 @@ def of_existing_data(config: str | None, data: str | None) -> tuple[str | None, 
     A broker usually runs in the directory of its daemon.toml. So if a relative `data` path does not exist in the
     working directory, it is looked up next to that file.
     """
+    if config is not None and _is_generated(Path(config)):  # That file only completes the user's configuration.
+        data, config = data or str(Path(config).parent), None
     source, settings = configured(config, data, ())
     if source is not None and data is None and not Path(settings.node.data).exists():
         beside = Path(source).parent / settings.node.data
         if beside.exists():
             settings = config_file.override(settings, str(beside))
     return source, settings
+
+
+def _is_generated(file: Path) -> bool:
+    return file.name == CLUSTER_FILE and os.access(file, os.R_OK) and GENERATED.encode() in file.read_bytes()
 
 
 def data_folder(settings: Config) -> Path:
@@ -401,7 +501,7 @@ def _plan(config: PoolConfig) -> tuple[PoolPlan, list[str]]:
         return plan, [missing.note(name for name, task in plan.left_out.items() if task.collective)]
 
 
-def _confinement(source: str | None, settings: Config, plan: PoolPlan) -> Confinement | None:
+def _confinement(source: str | None, settings: Config, plan: PoolPlan, join: str | None) -> Confinement | None:
     """Return the object that hides the node's secrets from the pool of `up --allow`.
 
     Return None if the broker has no users.
@@ -409,9 +509,9 @@ def _confinement(source: str | None, settings: Config, plan: PoolPlan) -> Confin
     from ..local.confinement import Confinement
 
     data = Path(settings.node.data)
-    if not settings.has_users and not (data / ADDRESS_FILE).exists():
+    if not settings.has_users and not (data / ADDRESS_FILE).exists() and not _is_pool_host(settings):
         return None
-    return Confinement(data, key_path(settings, source), plan.tasks, source)
+    return Confinement(data, key_path(settings, source), plan.tasks, source, join)
 
 
 def _with_pools(
@@ -426,12 +526,9 @@ def _with_pools(
     from ..local.private_daemon import DaemonEnded
     from ..local.supervisor import supervise
 
-    arguments = ["serve", "--no-pools", "--data", settings.node.data]
-    arguments += ["--config", source] if source else []
-    arguments += [part for endpoint in settings.node.listen for part in ("--listen", endpoint)]
+    arguments = _serve_arguments(source, settings)
     others = [peer.client for peer in settings.cluster.peers if peer.id != settings.node.id]
     log_to_stderr(settings.node.log_level)
-    arguments += ["--advertise", settings.node.advertise] if settings.node.advertise else []
     key_file = key_path(settings, source)
     try:
         data = Path(settings.node.data)
@@ -445,10 +542,22 @@ def _with_pools(
         return FAILED  # The broker has already printed the reason.
 
 
-def _for_web(source: str | None, settings: Config, endpoint: str) -> str:
-    """Return the --endpoint value for `penstock web`: the endpoint, or the broker's address if it has users."""
-    token = node_token(Path(settings.node.data), key_path(settings, source))
-    return endpoint if token is None else str(token.address)
+def _serve_arguments(source: str | None, settings: Config) -> list[str]:
+    """Return the arguments of `penstock` that start only the broker."""
+    arguments = ["serve", "--no-pools", "--data", settings.node.data]
+    arguments += ["--config", source] if source else []
+    arguments += [part for endpoint in settings.node.listen for part in ("--listen", endpoint)]
+    return arguments + (["--advertise", settings.node.advertise] if settings.node.advertise else [])
+
+
+def _start_console(source: str | None, settings: Config, endpoint: str, is_service: bool) -> None:
+    """Start the web console. It exits with this process, and prints its URL as soon as it is listening.
+
+    The URL contains an access key, which is stored in a file so that the URL stays the same after a restart.
+    """
+    token = node_token(data := Path(settings.node.data), key_path(settings, source))
+    key = ["--key-file", str(data / "console.key"), *["--hide-key"] * is_service]
+    spawn(["web", "--beside-daemon", *key, "--endpoint", endpoint if token is None else str(token.address)])
 
 
 def _first_steps(settings: Config, plan: PoolPlan, endpoint: str, queues: Sequence[str]) -> list[str]:

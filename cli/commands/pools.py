@@ -1,4 +1,4 @@
-"""The `penstock pool` commands, which start, list, scale and stop pools."""
+"""The `penstock pool` commands, which start, list, scale, drain and stop pools."""
 
 from __future__ import annotations
 
@@ -17,10 +17,12 @@ from ...client.jobs.commands import COMMANDS_QUEUE
 from ...client.jobs.functions import FUNCTIONS_QUEUE
 from ...common.errors import InvalidArgument, NotFound, PenstockError
 from ...common.own_main import lasting_imports
+from ...common.text.endpoints import is_same_host
 from ...protocol.users.addresses import ADDRESS_PREFIX, Address
 from ..common import output
 from ..common.exit_codes import FAILED, NO_PRIMARY, OK, SIGNALLED
 from ..common.options import DEMO_TASKS, TASKS_HELP, CommandGroup, Options, duration
+from ..common.told import told
 from ..local.processes import (
     allow_option,
     end_with_parent,
@@ -37,6 +39,7 @@ from ..local.processes import (
 if TYPE_CHECKING:
     from rich.text import Text
 
+    from ...client import Client
     from ...compute.pool.config import PoolConfig
     from ...compute.pool.registry import PoolState
 
@@ -226,6 +229,9 @@ def list_(options: Options, state_dir: Path | None) -> None:
     Columns: host, name, pid, phase, queues, ranks, busy (ranks that have jobs), in_hand (leased jobs), done, failed,
     tasks, user (the owner of the pool's key; host and name are self-reported). A terminal and --json also show code
     (the version of the code that the pool loaded) and endpoint (the pool's broker).
+
+    After `pool drain`, the phase is draining while the pool still has jobs, and then drained. It is partly drained if
+    the pool still takes jobs from another queue. With --json, these words are in `drain`.
     """
     from ...compute.pool.registry import pool_status
     from ...compute.pool.reporter import info_of
@@ -239,6 +245,8 @@ def list_(options: Options, state_dir: Path | None) -> None:
         pool = info_of(state, UsageMeter())
         if (pool.host, pool.pid) not in known:
             rows.append({**pool._asdict(), "endpoint": state.endpoint})
+    if not options.json:
+        rows = [row | {"phase": row["drain"] or row["phase"]} for row in rows]
     # Scripts rely on the columns of piped output, including which one is last, so only a terminal gets the extra
     # columns.
     output.rows(rows, (*LISTED, "code", "endpoint") if sys.stdout.isatty() else LISTED, options.json)
@@ -339,13 +347,57 @@ def _pictures(state_dir: Path | None) -> Iterator[Callable[[int], list[Text]]]:
 def stop(options: Options, name: str, state_dir: Path | None) -> None:
     """Stop a pool on this machine.
 
-    NAME is the pool's name or pid. Running jobs get time to finish, and jobs that have not started return to the queue.
-    A pool started by `penstock up` or `penstock serve` restarts automatically with the current code of its tasks.
+    NAME is the pool's name or pid. Running jobs get time to finish, and the others return to the queue. A warning says
+    how many were interrupted. A pool started by `penstock up` or `penstock serve` restarts automatically with the
+    current code of its tasks.
     """
-    from ...compute.pool.registry import stop_pool
+    from ...compute.pool.registry import stop_and_count
 
     timeout_s = 20.0 if options.timeout is None else options.timeout
-    _print(stop_pool(_meant(options, name, state_dir), state_dir=state_dir, timeout_s=timeout_s), options.json)
+    state, interrupted = stop_and_count(_meant(options, name, state_dir), state_dir, timeout_s)
+    _print(state, options.json)
+    if interrupted:
+        jobs = "1 running job was" if interrupted == 1 else f"{interrupted} running jobs were"
+        output.warn(f"{jobs} interrupted, and will start again; `penstock pool drain` lets jobs finish", options.json)
+
+
+@pool.command()
+@click.argument("host", metavar="HOST|NAME")
+@click.pass_obj
+def drain(options: Options, host: str) -> None:
+    """Let a host's pools finish their jobs, and give them no more.
+
+    This works from any machine, and lasts through restarts until `pool resume`. Give a pool's name to drain only that
+    pool. Once `pool list` shows the phase drained, the pool can be switched off. You need the right to manage all its
+    queues.
+
+    \b
+    Example:
+      penstock pool drain n3
+    """
+    with options.connect() as client:
+        done = _drain(client, "pool_drain", host)
+        others = [it for it in client.pools() if it.host != done["host"] and not it.drain]
+    text = f"{host} gets no more jobs of {', '.join(done['queues'])}. `penstock pool list` shows when it is drained"
+    told(text, done, options.json)
+    for it in (it for it in others if any(is_same_host(done["host"], each) for each in it.hosts)):
+        output.warn(f"the pool {it.name} on {it.host} has ranks on {done['host']}, and is not drained", options.json)
+
+
+@pool.command()
+@click.argument("host", metavar="HOST|NAME")
+@click.pass_obj
+def resume(options: Options, host: str) -> None:
+    """Give jobs to a drained host or pool again."""
+    with options.connect() as client:
+        done = _drain(client, "pool_resume", host)
+    told(f"{host} gets jobs of {', '.join(done['queues'])} again", done, options.json)
+
+
+def _drain(client: Client, op: str, host: str) -> dict[str, Any]:
+    from ...client.connection.operations import drain_pools
+
+    return client._run(drain_pools(op, host, client._connection.session.revision))
 
 
 @pool.command()

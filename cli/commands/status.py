@@ -96,18 +96,20 @@ def health(options: Options, ready: bool, is_all: bool) -> int:
     With --ready, the broker must also be able to serve clients, and must answer within one second or within --timeout.
     Do not restart a broker because it is not ready: a restart does not bring back a lost majority.
 
-    With --all, also reports nodes that are down or low on space, schedules that paused themselves, dead jobs, paused
-    queues, queues whose messages have waited over a minute, and notices that cannot be delivered. Each problem comes
-    with a command to investigate or fix it.
+    With --all, also reports nodes that are down or low on space, hosts that keep failing a task, schedules that paused
+    themselves, dead jobs, paused queues, queues whose messages have waited over a minute, and notices that cannot be
+    delivered. Each problem comes with a command to investigate or fix it. Pools with different code for one task, and
+    tokens of pools that expire within two weeks, get a warning that does not change the exit code.
 
     If the broker has users, --ready and --all need a login or a token with the `monitor` role.
     """
     from ...client.login.keys import resolve  # Imported late to keep startup fast.
     from ..common.health import answers, attention, problems, report
+    from .cluster import look
 
     # Fail early on an invalid option, so that it is not reported as an unhealthy broker.
     resolve(options.endpoint or None, options.user, None, None, 0)
-    found = attention(options) if is_all else problems(options) if ready else answers(options)
+    found = attention(options, look(options)) if is_all else problems(options) if ready else answers(options)
     if is_all:
         found += _undelivered(options, is_patient=True)
     elif not ready and not found:

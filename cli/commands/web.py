@@ -79,6 +79,7 @@ ORIGIN: Final = re.compile(r"https?://[^/\s]+")
     hidden=True,
     help="Set by `penstock up`. Use any free port if the default port is taken.",
 )
+@click.option("--hide-key", is_flag=True, hidden=True, help="Set by a service, whose log must not have the key.")
 @parent_option
 @click.pass_obj
 def web(
@@ -93,6 +94,7 @@ def web(
     trace_url: str,
     key_file: str | None,
     beside_daemon: bool,
+    hide_key: bool,
     parent_pid: int | None,
 ) -> None:
     """Serve the web console and the HTTP API.
@@ -144,7 +146,8 @@ def web(
         ) from error
     url = _url(listener, "https" if tls_cert else "http", host) + root_path + "/" + (f"?key={key}" if key else "")
     if beside_daemon:
-        output.note(f"The console in the browser: {url}")
+        shown = f"{url.removesuffix(key)}KEY, where KEY is in {key_file}" if key and hide_key else url
+        output.note(f"The console in the browser: {shown}")
     elif options.json:
         output.print_json({"url": url})
     else:

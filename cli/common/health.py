@@ -17,9 +17,11 @@ from ...client.health import READY_S, REFUSES_RESULTS, problems_in
 from ...common.errors import Closed, LimitReached, NoQuorum, NotFound, PenstockError, PermissionDenied, Unauthenticated
 from . import output
 from .options import Options
+from .pool_warnings import find_warnings
 
 if TYPE_CHECKING:
     from ...client import Client
+    from ...client.types.cluster_info import ClusterInfo
     from ...client.types.info import PoolInfo
     from ...client.types.queues import QueueInfo, TopicInfo
 
@@ -57,14 +59,16 @@ def problems(options: Options) -> list[str]:
         return [error.message]
 
 
-def attention(options: Options) -> list[str]:
-    """Return the problems of the whole broker, worst first, each with a command to investigate or fix it."""
-    # Any node can report that there is no primary and which nodes are missing.
-    with options.connect(read_only=True) as client:
-        cluster = client.cluster()
+def attention(options: Options, cluster: ClusterInfo) -> list[str]:
+    """Return the problems of the whole broker, worst first, each with a command to investigate or fix it.
+
+    Also print warnings about the pools. `cluster` may come from a node that knows no primary.
+    """
     if cluster.primary is None:
         return [*map(_line, alerts.of_cluster(cluster))]
     with options.connect() as client:
+        for text in find_warnings(client):
+            output.warn(text, options.json)
         return [*map(_line, _alerts(client))]
 
 
@@ -78,6 +82,7 @@ def _alerts(client: Client) -> Iterator[alerts.Alert]:
         yield alerts.Alert(alerts.CLUSTER, "Storage", REFUSES_RESULTS, True, "penstock job forget --help")
         yield from _of_held_results(client, pools)
     yield from alerts.of_cluster(client.cluster())
+    yield from alerts.of_pools(pools)
     yield from alerts.of_schedules(status["stopped_schedules"])
     with suppress(PermissionDenied):  # Only admins may list the connected clients.
         yield from alerts.of_clients(client.users.clients())

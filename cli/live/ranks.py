@@ -76,7 +76,7 @@ def _pool_lines(
 ) -> Iterator[Text]:
     failed = (f"{count_text(pool.failed)} failed", "red" if pool.failed else DIM)
     restarts = (f"{count_text(pool.restarts)} restarts", "yellow" if pool.restarts else DIM)
-    phase = (pool.phase, "green" if pool.phase == "ready" else "yellow")
+    phase = (pool.drain or pool.phase, "green" if pool.phase == "ready" and not pool.drain else "yellow")
     busy = f"{pool.busy} of {pool.ranks} ranks busy"
     about = ((pool.name, "bold"), phase, busy, f"{count_text(pool.done)} done", failed, f"{pool.in_hand} in hand")
     age = f"up {age_text(max(0.0, now_s - pool.started_ms / 1000))}"

@@ -20,10 +20,11 @@ from ...common.errors import AlreadyExists, InvalidArgument, NoQuorum, NotFound,
 from ...common.system import system
 from ..common.exit_codes import Refused
 from . import hiding
-from .node_folder import node_token
+from .node_folder import connect_with, node_token
 from .processes import PENSTOCK
 
 if TYPE_CHECKING:
+    from ...client import Client
     from ...compute.loading.task_module import Tasks
 
 NAME: Final = "penstock-up"  # The name of the pool's user, role and token.
@@ -34,19 +35,28 @@ CONNECT_S: Final = 2.0
 class Confinement:
     """The token and the command line for running a pool that cannot read the node's secret key.
 
-    If the configuration file `source` has destinations for notices, it is hidden too, with their password files.
+    If the configuration file `source` has destinations for notices, it is hidden too, with their password files. So
+    is the file `invitation`.
     Raises Refused if this system cannot hide the files.
     """
 
-    def __init__(self, data: Path, key_file: Path, tasks: Mapping[str, Tasks], source: str | None = None) -> None:
+    def __init__(
+        self, data: Path, key_file: Path, tasks: Mapping[str, Tasks], source: str | None = None,
+        invitation: str | None = None,
+    ) -> None:  # fmt: skip
         from ...client.login import contexts
 
         system.require_linux("--allow for a broker with users, whose key must be hidden from the jobs,")
         self._data, self._key_file, self._tasks = data, key_file, tasks
         logins = contexts.path().parent
-        self._hidden = [key_file, data, logins]
+        self._hidden = [
+            key_file,
+            data,
+            logins,
+            *([Path(invitation)] if invitation and os.path.isfile(invitation) else []),
+        ]
         self._source, self._changed_ns = source, 0
-        self._token = ""
+        self.token = ""
         self._covered: dict[Path, int | None] = {}  # The secret files stay open, so their inodes are not reused.
         self._earlier: list[int] = []  # The replaced files, which an editor may have renamed to backups.
         self.replaced_secrets()
@@ -63,7 +73,7 @@ class Confinement:
     def command(self) -> tuple[list[str], dict[str, str]]:
         """The command line that runs `penstock` with the secret files hidden, and the environment variables to add."""
         return self._hiding(PENSTOCK), {
-            "PENSTOCK_TOKEN": self._token,
+            "PENSTOCK_TOKEN": self.token,
             "PENSTOCK_TOKEN_FILE": "",
             "PENSTOCK_CONTEXT": "",
         }
@@ -96,34 +106,38 @@ class Confinement:
 
     def make_token(self) -> bool:
         """Create the pool's queues and user, and replace its token. Return False if the broker is not ready yet."""
-        from ...client import connect
         from ...common.sockets.curve import raw, read_keys
-        from ...compute.pool.task_queues import prepare_queues
 
         key = node_token(self._data, self._key_file)
         if key is None:
             return False
-        with suppress(Timeout, NoQuorum), connect(token=str(key), retry_for=CONNECT_S) as client:
-            prepare_queues(client, self._tasks)
-            grants = [f"{right}:{queue}" for queue in self._tasks for right in ("pull", "push")]
+        with suppress(Timeout, NoQuorum), connect_with(key, CONNECT_S) as client:
             public = read_keys(self._key_file).public
             role = NAME if [*key.address.nodes.values()] == [public] else f"{NAME}-{raw(public).hex()[:8]}"
-            client.users.set_role(role, grants)
-            with suppress(AlreadyExists):
-                client.users.add(NAME, roles=[role])
-            # Look again after each change, because another node may add its own role at the same time.
-            while missing := {it.name for it in client.users.roles() if ROLE.fullmatch(it.name)}.difference(
-                held := client.users.get(NAME).roles
-            ):
-                client.users.set_roles(NAME, [*held, *missing])
             # Include part of the node's public key in the token's name, so that each node has its own token.
-            name = f"{NAME} {public[:16]}"
-            with suppress(NotFound):
-                client.users.revoke_token(name, NAME)
-            self._token = client.users.add_token(name, grants, user=NAME)
-        return bool(self._token)
+            self.token = make_pool_token(client, self._tasks, role, f"{NAME} {public[:16]}")
+        return bool(self.token)
 
     def _hiding(self, command: Sequence[str]) -> list[str]:
         opened = (Path(f"/dev/fd/{each}") for each in (*self._covered.values(), *self._earlier) if each is not None)
         paths = dict.fromkeys(str(path.resolve()) for path in (*opened, *self._covered, *self._hidden))
         return [sys.executable, "-I", "-S", hiding.__file__, *paths, "--", *command]
+
+
+def make_pool_token(client: Client, tasks: Mapping[str, Tasks], role: str, name: str) -> str:
+    """Create the queues of these tasks, and return a token that may use only them. It replaces the token `name`."""
+    from ...compute.pool.task_queues import prepare_queues
+
+    prepare_queues(client, tasks)
+    grants = [f"{right}:{queue}" for queue in tasks for right in ("pull", "push")]
+    client.users.set_role(role, grants)
+    with suppress(AlreadyExists):
+        client.users.add(NAME, roles=[role])
+    # Look again after each change, because another host may add its own role at the same time.
+    while missing := {it.name for it in client.users.roles() if ROLE.fullmatch(it.name)}.difference(
+        held := client.users.get(NAME).roles
+    ):
+        client.users.set_roles(NAME, [*held, *missing])
+    with suppress(NotFound):
+        client.users.revoke_token(name, NAME)
+    return client.users.add_token(name, grants, user=NAME)

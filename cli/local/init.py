@@ -17,7 +17,7 @@ from ..common import output
 from ..common.options import Command, Options
 from .node_folder import EXAMPLE, KEY_FILE, address_at, cluster_configuration, configuration, key_in, write
 from .present_nodes import ask
-from .systemd import UNIT_FILE, write_unit
+from .systemd import DATA, UNIT_FILE, write_unit
 
 if TYPE_CHECKING:
     from ...broker.config import Config
@@ -95,9 +95,16 @@ def init(
 
 
 def _write_units(directory: Path, is_copied: bool) -> None:
+    from ...broker.config_file import load
+
     folders = [path.parent for path in sorted(directory.glob(f"node-*/{EXAMPLE}"))] or [directory]
     install_dir = INSTALL_DIR if is_copied else directory.absolute()
     for folder in folders:
+        if any((data := folder / load(folder / EXAMPLE).node.data).glob("*")) and data != Path(DATA):
+            output.note(
+                f"warning: {data} has data, which this unit and the new {EXAMPLE} do not use. Move it to {DATA}, or "
+                f"set `data` in {EXAMPLE} back and run `penstock up --systemd` instead"
+            )
         output.note(f"wrote {write_unit(folder, install_dir)}")
     owned, unit = shlex.quote(str(install_dir)), shlex.quote(str(install_dir / UNIT_FILE))
     output.note(

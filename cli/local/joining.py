@@ -9,34 +9,42 @@ from __future__ import annotations
 import json
 import logging
 import socket
-import sys
 import time
+from collections.abc import Mapping
 from dataclasses import replace
-from getpass import getpass
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from ...broker import config_file
 from ...broker.config import CLUSTER_FILE, Config, key_path
-from ...broker.storage.data_folder import DATA, FolderLock
-from ...client import Client, connect
+from ...broker.offline.force_new_cluster import force_new
+from ...broker.storage.data_folder import DATA, FolderLock, StartError
+from ...client import Client
 from ...client.login.keys import published_address
 from ...client.types.cluster_info import ClusterInfo
 from ...common.durable_file import write_durably
 from ...common.errors import InvalidArgument, NoQuorum, PenstockError, Timeout, Unauthenticated
 from ...common.sockets.curve import KeyPair, make_keys, read_keys
 from ...common.system import system
+from ...common.system.file_system import file_system_of
 from ...common.text.decoding import read_text
 from ...common.text.endpoints import parse
 from ...peers.node_address import Address
+from ...protocol.access import ADMIN, NODE
 from ...protocol.users.addresses import ADDRESS_FILE, TOKEN_PREFIX, Token
 from ...protocol.version import PROTOCOL
 from ..common import output
 from ..common.exit_codes import Refused
+from . import pool_host
+from .founding import announce, check_name
 from .init import parse_hosts
-from .member_care import CONNECT_S, NODES, host_of, save_login
-from .node_folder import KEY_FILE, address_at, node_token, peer_tables
+from .invitations import read_invitation
+from .member_care import CONNECT_S, NODES, host_of, rename_login, save_login
+from .node_folder import GENERATED, HOST_TOKEN, KEY_FILE, address_at, connect_with, node_token, peer_tables
 from .port_checks import first_unreachable, is_own, listening
+
+if TYPE_CHECKING:
+    from ...compute.loading.task_module import Tasks
 
 log = logging.getLogger("penstock")
 
@@ -45,8 +53,13 @@ POLL_S: Final = 0.5
 PORTS: Final = "the hosts must resolve each other's names, and reach each other's ports 7470 to 7472"
 
 
-def set_up(source: str | None, config: Config, host: str | None, join: str | None) -> Config:
-    """Make this host a node unless it is one already, and return its configuration."""
+def set_up(
+    source: str | None, config: Config, host: str | None, join: str | None, tasks: Mapping[str, Tasks] | None = None
+) -> Config:
+    """Make this host a node unless it is one already, and return its configuration.
+
+    If the cluster has no place for a node, a host with `tasks` gets a token for their queues instead.
+    """
     system.require_linux("a replicated broker")
     if join is not None and TOKEN_PREFIX in join:
         raise InvalidArgument(
@@ -56,18 +69,7 @@ def set_up(source: str | None, config: Config, host: str | None, join: str | Non
     name = parse_hosts(socket.gethostname() if host is None else host, "--host", 1)[0].strip("[]")
     data = Path(config.node.data)
     if config.cluster.is_generated:
-        if name != (known := host_of(config)) and (host is not None or not is_own(known)):
-            raise Refused(
-                f"{data} belongs to the node on {known}, and not to {name}",
-                "a node cannot change its name. If the hosts share this directory, give each one a local --data",
-            )
-        if join is not None:
-            token = node_token(data, key_path(config, source))
-            hint = "to join another cluster, or to join again after a removal, move that directory away first"
-            if not config.cluster.join and (token is None or len(token.address.nodes) == 1):
-                raise Refused(f"{data} belongs to a cluster that this host has started itself with --host", hint)
-            output.note(f"No invitation is read, because {data} already belongs to node {config.node.id}; {hint}.")
-        return config
+        return _set_up_again(source, config, name, host is not None, join)
     if config.cluster.peers:
         raise InvalidArgument(f"{source} already lists the nodes of a cluster", "leave out --host and --join")
     if join is not None and (data / DATA).exists():
@@ -75,7 +77,23 @@ def set_up(source: str | None, config: Config, host: str | None, join: str | Non
             f"{data} has the data of another broker, so this host cannot join with it",
             "give a new directory with --data; `penstock export` and `penstock import` can move the data afterwards",
         )
-    invitation = None if join is None else _read_invitation(join)
+    has_token = (data / HOST_TOKEN).exists()
+    if has_token and join is None:
+        raise Refused(f"{data} belongs to a host that has joined a cluster", "leave out --host, or give another --data")
+    try:
+        prompt = "Invitation, or Enter twice to keep this host's token: " if has_token else "Invitation: "
+        _set_up_first(source, config, name, None if join is None else read_invitation(join, prompt), tasks)
+    except PenstockError as error:
+        if not has_token or tasks is None or isinstance(error, StartError):
+            raise
+        output.note(f"This host keeps its token, and runs only a pool. The invitation was not used: {error}")
+    return config_file.override(config)
+
+
+def _set_up_first(
+    source: str | None, config: Config, name: str, invitation: Token | None, tasks: Mapping[str, Tasks] | None
+) -> None:
+    data = Path(config.node.data)
     with FolderLock(data):
         key_file = key_path(replace(config, cluster=replace(config.cluster, is_generated=True)), source)
         if not key_file.exists() and key_file.name != KEY_FILE:  # The configuration names another file.
@@ -85,11 +103,70 @@ def set_up(source: str | None, config: Config, host: str | None, join: str | Non
         text = _configuration(config.node.id, {config.node.id: own}, config.cluster.name)
         config_file.with_cluster(config, config_file.parse(text, "--host"))  # Refuse unsuitable settings early.
         if invitation is None:
-            _check_founder(config, own)
+            check_name(own)
+            announce(config, own)
+        elif _join_as_pool(invitation, keys, own, data, tasks):
+            return
         else:
             text = _join(invitation, keys, own, data)
         write_durably(data / CLUSTER_FILE, text.encode())
-    return config_file.override(config)
+        (data / HOST_TOKEN).unlink(missing_ok=True)
+
+
+def _set_up_again(source: str | None, config: Config, name: str, is_named: bool, join: str | None) -> Config:
+    """Handle --host and --join on a host that is a node already."""
+    data, known = Path(config.node.data), host_of(config)
+    if name != known and (is_named or not is_own(known)):
+        if join is not None or (file_system_of(data).is_shared and not is_own(known)):
+            raise _refuse_name(data, known, name)
+        return _rename(source, config, name)
+    if join is not None:
+        token = node_token(data, key_path(config, source))
+        hint = "to join another cluster, or to join again after a removal, move that directory away first"
+        if not config.cluster.join and (token is None or len(token.address.nodes) == 1):
+            raise Refused(f"{data} belongs to a cluster that this host has started itself with --host", hint)
+        output.note(f"No invitation is read, because {data} already belongs to node {config.node.id}; {hint}.")
+    return config
+
+
+def _rename(source: str | None, config: Config, name: str) -> Config:
+    """Give the only node of a cluster a new name. The log decides whether it is alone, because no file lists all."""
+    data, node, known = Path(config.node.data), config.node.id, host_of(config)
+    own = address_at(name, 1, read_keys(key_path(config, source)).public)
+    if config.cluster.join and not (data / DATA).exists():
+        raise _refuse_name(data, known, name)
+    try:
+        check_name(own)
+    except Refused as error:  # Other nodes are calling, so this node is not alone.
+        raise _refuse_name(data, known, name) from error
+    file = data / CLUSTER_FILE
+    old = next(peer.address for peer in config.cluster.peers if peer.id == node)
+    text = read_text(file)
+    for before, after in zip(old, own, strict=True):
+        text = text.replace(before, after)
+    others = tuple(it for it in config.node.listen if it != old.client)
+    renamed = config_file.with_cluster(
+        replace(config, node=replace(config.node, listen=others)), config_file.parse(text, "--host")
+    )
+    try:
+        if (data / DATA).exists():
+            force_new(renamed, only_if_alone=True)
+    except StartError:
+        raise
+    except InvalidArgument as error:
+        raise _refuse_name(data, known, name) from error
+    write_durably(file, text.encode())
+    rename_login(known, name, own.key)
+    output.note(f"The node keeps its data, and is now on {name}. Tokens and logins elsewhere still lead to {known}.")
+    return renamed
+
+
+def _refuse_name(data: Path, known: str, name: str) -> Refused:
+    return Refused(
+        f"{data} belongs to the node on {known}, and not to {name}",
+        "if the hosts share this directory, give each one a local --data. To rename a node that is not alone, run "
+        f"`penstock cluster remove {known} --yes` on another host, move this directory away, and use --join",
+    )
 
 
 def replace_lost_key(source: str | None, config: Config) -> Config:
@@ -104,7 +181,7 @@ def replace_lost_key(source: str | None, config: Config) -> Config:
 
 
 def _configuration(node: int, peers: dict[int, Address], name: str, *more: str) -> str:
-    lines = ["# Penstock generates this file. Put your own settings into daemon.toml.", "[node]", f"id = {node}"]
+    lines = [GENERATED, "[node]", f"id = {node}"]
     lines += [
         "[security]",
         "curve = true",
@@ -128,42 +205,23 @@ def _addresses(info: ClusterInfo) -> dict[int, Address]:
     }
 
 
-def _check_founder(config: Config, own: Address) -> None:
-    """Check the first node's name, which it can never change, and tell the user what else changes."""
-    with listening(own.client, accepts=False), listening(own.listen) as reached, listening(own.publish):
-        host = parse(own.client).host
-        if not is_own(host) and (first_unreachable([own.listen]) or not reached.wait(POLL_S)):
-            hint = f"give the name or address by which the other hosts reach it, such as --host {socket.gethostname()}"
-            raise InvalidArgument(f"--host is {host}, but that name does not lead to this host", hint)
-    data, default = Path(config.node.data), Config()
-    if (data / DATA).exists() and not (data / ADDRESS_FILE).exists():
-        output.note(
-            "The broker keeps its data, and has users from now on. Other Unix users must log in, running programs must "
-            "be restarted, and the existing jobs belong to nobody."
-        )
-    differs = {
-        "election_timeout": config.cluster.election_ms != default.cluster.election_ms,
-        "heartbeat": config.cluster.heartbeat_ms != default.cluster.heartbeat_ms,
-        "max_value": config.storage.max_value_bytes is not None,
-        "[limits]": config.limits != default.limits,
-        "[notify]": config.notify != default.notify,
-    }
-    if names := ", ".join(filter(differs.get, differs)):
-        output.note(f"Copy these settings into the daemon.toml of each other host: {names}.")
-
-
-def _read_invitation(file: str) -> Token:
-    try:
-        if file != "-":
-            return Token.parse(read_text(file))
-        return Token.parse(getpass("Invitation: ") if sys.stdin.isatty() else sys.stdin.readline())
-    except OSError as error:
-        hint = (
-            "name a file with the invitation that `penstock up --host NAME` has printed, or give `--join -` to paste it"
-        )
-        raise InvalidArgument(f"cannot read the invitation {file}: {error.strerror}", hint) from error
-    except InvalidArgument as error:
-        raise InvalidArgument(f"the invitation is not valid: {error.message}", error.hint) from error
+def _join_as_pool(
+    invitation: Token, keys: KeyPair, own: Address, data: Path, tasks: Mapping[str, Tasks] | None
+) -> bool:
+    """Store a token for a pool and return True, unless this host can become a node."""
+    with _connect(invitation, keys) as client:
+        who = client.whoami()
+        is_admin = who.kind == NODE or (ADMIN in who.grants and (who.scope is None or ADMIN in who.scope))
+        if is_admin and _has_place(client.cluster(), own):
+            return False
+        if tasks is None:
+            why = "the cluster already has three nodes" if is_admin else "only an admin's token can add a node"
+            raise Refused(why, "to run a pool on this host, use `penstock up --tasks MODULE --join -`")
+        if is_admin:
+            pool_host.trade_invitation(client, parse(own.client).host, tasks, data)
+        else:
+            pool_host.keep_token(client, invitation, tasks, data)
+    return True
 
 
 def _join(invitation: Token, keys: KeyPair, own: Address, data: Path) -> str:
@@ -173,9 +231,11 @@ def _join(invitation: Token, keys: KeyPair, own: Address, data: Path) -> str:
         with _connect(invitation, keys) as client:
             node, address = _add(client, own), published_address(client._connection)
         others = address._replace(nodes={at: key for at, key in address.nodes.items() if key != keys.public})
-        with connect(token=str(Token(others, keys.secret)), retry_for=CONNECT_S) as client:
+        with connect_with(Token(others, keys.secret), CONNECT_S) as client:
             if first.wait(DIAL_S) and second.wait(DIAL_S):
                 save_login(client, node, host, is_new=True)
+                for token in pool_host.find_tokens(client, host) if (data / HOST_TOKEN).exists() else ():
+                    client.users.revoke_token(*token)
                 write_durably(data / ADDRESS_FILE, f"{published_address(client._connection)}\n".encode())
                 return _joined_configuration(client, node)
             why = next((f" ({it.refusal})" for it in client.cluster().members if it.node == node and it.refusal), "")
@@ -194,15 +254,15 @@ def _connect(invitation: Token, keys: KeyPair) -> Client:
     if (problem := next(problems)) and all(problems):
         raise Refused(problem, f"Penstock must run there, and {PORTS}")
     try:
-        return connect(token=str(invitation), retry_for=CONNECT_S)
+        return connect_with(invitation, CONNECT_S)
     except Unauthenticated as error:
         try:
-            return connect(token=str(Token(invitation.address, keys.secret)), retry_for=CONNECT_S)
+            return connect_with(Token(invitation.address, keys.secret), CONNECT_S)
         except Unauthenticated:
             raise Unauthenticated(
                 f"the invitation has expired, was revoked, or is for another cluster: {error.message}",
-                "it ends after an hour, or when three nodes vote. A fourth host needs only a pool. For another, run "
-                "`penstock token add NAME --ttl 1h` on a host of the cluster",
+                "it ends after an hour, or when three nodes vote. For another, run `penstock token add NAME --ttl 1h` "
+                "on a node's host",
             ) from error
 
 
@@ -214,7 +274,11 @@ def _add(client: Client, own: Address) -> int:
         for it in info.members:
             if (it.endpoint, it.public_key, it.voter) == (own.client, own.key, False):
                 return it.node
-        _check_place(info, own)
+        if not _has_place(info, own):
+            raise Refused("the cluster already has three nodes", "repeat this command with `up`, to run only a pool")
+        voters = (at for it in info.members if it.voter for at in (it.endpoint, it.listen, it.publish))
+        if problem := first_unreachable(voters):
+            raise Refused(problem, PORTS)
         node = info.free_id or 0
         try:
             client.cluster_add(node, client=own.client, listen=own.listen, publish=own.publish, public_key=own.key)
@@ -225,32 +289,33 @@ def _add(client: Client, own: Address) -> int:
         time.sleep(POLL_S)
 
 
-def _check_place(info: ClusterInfo, own: Address) -> None:
-    """Raise Refused unless the cluster has a place for this node, and its voters can be reached."""
+def _has_place(info: ClusterInfo, own: Address) -> bool:
+    """Return whether this host can be a node, or is a learner already. Raises Refused if the user has to decide."""
     if info.protocol > PROTOCOL:
         raise Refused("the cluster runs a newer version of Penstock", "upgrade this host first")
     if not all(map(all, _addresses(info).values())):
         raise Refused("the invitation is for a broker that runs alone", "start that broker with --host and its name")
     for it in info.members:
+        if (it.endpoint, it.public_key, it.voter) == (own.client, own.key, False):
+            return True
         if it.endpoint == own.client or it.public_key == own.key:
             raise Refused(
                 f"node {it.node} at {it.endpoint} already has this host's name or key",
                 f"if that node is gone or has lost its data, run `penstock cluster remove {it.node} --yes` on another "
                 "host, and repeat this command. Otherwise give this host its own --host and directory",
             )
-    if len(info.members) >= NODES:
-        absent = [it for it in info.members if not (it.voter or it.connected)]
+    if len(info.members) < NODES:
+        return True
+    silent = [it for it in info.members if not info.answers(it)]
+    if silent:  # A learner whose port is open only waits for the other learner.
+        it = next((it for it in silent if first_unreachable([it.endpoint])), silent[0])
+        host, state = parse(it.endpoint or "").host, "does not answer" if it.voter else "has not finished joining"
         raise Refused(
-            "the cluster already has three nodes",
-            "".join(f"node {it.node} at {it.endpoint} has not finished joining, and `penstock cluster remove {it.node} "
-                    "--yes` frees its place; " for it in absent)
-            + "a further host needs only a pool. Save the output of `penstock token add pool --scope pull:QUEUE` in a "
-            "file, and run `PENSTOCK_TOKEN_FILE=FILE penstock pool start --tasks MODULE` here",
-        )  # fmt: skip
-    if problem := first_unreachable(
-        at for it in info.members if it.voter for at in (it.endpoint, it.listen, it.publish)
-    ):
-        raise Refused(problem, PORTS)
+            f"the cluster already has three nodes, but node {it.node} on {host} {state}",
+            f"to take its place, run `penstock cluster remove {host} --yes` on a node's host, and repeat this "
+            "command. To run only a pool here, repeat it when that node is back, or join with a limited token",
+        )
+    return False
 
 
 def wait_for_third(source: str | None, config: Config) -> Config:
@@ -261,11 +326,12 @@ def wait_for_third(source: str | None, config: Config) -> Config:
     """
     data, node, told = Path(config.node.data), config.node.id, ""
     token = node_token(data, key_path(config, source))
+    assert token is not None
     own = next(peer.client for peer in config.cluster.peers if peer.id == node)
     with FolderLock(data), listening(own):
         while True:
             try:
-                with connect(token=str(token), retry_for=CONNECT_S) as client:
+                with connect_with(token, CONNECT_S) as client:
                     while reason := _reason_to_wait(client.cluster(), node):
                         if reason != told:
                             log.warning("%s. Until then, the data is only on the first host", told := reason)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import os
 import re
 import sys
 import threading
@@ -13,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from ...broker.config import Config
-from ...client import Client, connect
+from ...client import Client
 from ...client.login import contexts
 from ...client.login.keys import published_address
 from ...client.types.cluster_info import MemberInfo
@@ -23,7 +24,7 @@ from ...common.text.endpoints import parse
 from ...protocol.users.addresses import Token
 from ..common import output
 from .confinement import NAME as POOL_USER
-from .node_folder import node_token
+from .node_folder import connect_with, node_token
 from .port_checks import first_unreachable
 
 log = logging.getLogger("penstock")
@@ -46,6 +47,7 @@ class MemberCare:
 
     def __init__(self, config: Config, key_file: Path, is_founding: bool) -> None:
         self._config, self._key_file, self._is_founding = config, key_file, is_founding
+        self.is_founding = is_founding  # Unlike `_is_founding`, this stays true.
         self._data = Path(config.node.data)
         self._is_complete = False
         self.has_greeted = threading.Event()
@@ -59,7 +61,7 @@ class MemberCare:
             try:
                 token = node_token(self._data, self._key_file)
                 if token is not None and token != seen:
-                    with connect(token=str(token), retry_for=2 * LOOK_S) as client:
+                    with connect_with(token, 2 * LOOK_S) as client:
                         self._look(client)
                     seen = token
             except (PenstockError, OSError) as error:
@@ -108,19 +110,40 @@ class MemberCare:
 
 def save_login(client: Client, node: int, host: str, is_new: bool) -> None:
     """Store an admin's login for the Unix user who owns the node's key, and update the nodes in all such logins."""
-    name, address = re.sub(r"[^\w.-]", "-", f"{ADMIN}-on-{host}")[:100], published_address(client._connection)
+    name, address = _name_login(host), published_address(client._connection)
     try:
         with contexts.changing() as known:
+            second = _name_login(f"{address.realm[:6]}-{host}")
+            if second in known.tokens or (name in known.tokens and known.tokens[name].address.realm != address.realm):
+                name = second  # The usual name belongs to an earlier cluster, whose login is never overwritten.
             token = known.tokens.get(name)
-            if is_new or token is None or token.address.realm != address.realm:
+            if is_new or token is None:
                 token = _new_token(client, LOGIN.format(node))
-            known.tokens[name], known.current = token, known.current or name
+            current = known.tokens.get(known.current, token).address
+            # A login of another broker leads nowhere while this cluster has the addresses of all its nodes.
+            if not known.current or (current.realm != address.realm and current.nodes.keys() <= address.nodes.keys()):
+                known.current = name
+            known.tokens[name] = token
             same = {other: it for other, it in known.tokens.items() if it.address.realm == address.realm}
             known.tokens |= {other: it._replace(address=address) for other, it in same.items()}
             if is_new and known.tokens.get(known.current, token).address.realm != address.realm:
                 output.note(f"You are logged in to another broker. To use this one, run: penstock context use {name}")
+        if (elsewhere := os.environ.get("PENSTOCK_ENDPOINT")) and is_new and elsewhere not in address.nodes:
+            output.note("Your commands follow PENSTOCK_ENDPOINT. To use this cluster, run: unset PENSTOCK_ENDPOINT")
     except (OSError, InvalidArgument) as error:  # For example, the account of a service has no home directory.
         log.warning("no login was saved, so use `penstock login`: %s", error)
+
+
+def rename_login(old_host: str, host: str, public_key: str) -> None:
+    """Move the login of a node whose host gets a new name, so that `save_login` replaces it."""
+    old, new = _name_login(old_host), _name_login(host)
+    with suppress(OSError, InvalidArgument), contexts.changing() as known:  # `save_login` reports these errors.
+        if old in known.tokens and new not in known.tokens and public_key in known.tokens[old].address.nodes.values():
+            known.tokens[new], known.current = known.tokens.pop(old), new if known.current == old else known.current
+
+
+def _name_login(host: str) -> str:
+    return re.sub(r"[^\w.-]", "-", f"{ADMIN}-on-{host}")[:100]
 
 
 def revoke_tokens_of(client: Client, member: MemberInfo) -> None:

@@ -14,6 +14,7 @@ from ...peers.node_address import Address
 from ..common import output
 
 if TYPE_CHECKING:
+    from ...client import Client
     from ...protocol.users.addresses import Token
 
 KEY_FILE: Final = "curve.key_secret"  # The default value of security.key_file.
@@ -21,6 +22,8 @@ KEY_FILE: Final = "curve.key_secret"  # The default value of security.key_file.
 ENDPOINT_FILE: Final = "endpoint"
 # The name of the configuration file, and of the commented example that ships with the package.
 EXAMPLE: Final = "daemon.toml"
+HOST_TOKEN: Final = "host.token"  # The file in the data directory of a host that runs only a pool.
+GENERATED: Final = "# Penstock generates this file. Put your own settings into daemon.toml."
 FIRST_PORT: Final = 7470  # The first port of node 1. Each further node starts PORT_STEP higher.
 PORT_STEP: Final = 10
 
@@ -109,6 +112,13 @@ def node_token(data: Path, key_file: Path) -> Token | None:
         others = {endpoint: key for endpoint, key in address.nodes.items() if key != keys.public}
         address = address._replace(nodes={here: keys.public} | others)
     return Token(address, keys.secret)
+
+
+def connect_with(token: Token, retry_for: float) -> Client:
+    """Connect to the nodes that a token names, whatever PENSTOCK_ENDPOINT says."""
+    from ...client import connect  # Imported late to keep startup fast.
+
+    return connect(str(token.address), token=str(token), retry_for=retry_for)
 
 
 def has_daemon(data: Path) -> bool:

@@ -12,19 +12,25 @@ from ...common.sockets.listening import HINTS, CannotListen
 from ...common.text.endpoints import parse
 
 CONNECT_S: Final = 3.0
+GREETING_S: Final = 0.2
 
 
 @contextmanager
-def listening(endpoint: str, accepts: bool = True) -> Iterator[threading.Event]:
-    """Hold the port of an endpoint, and yield an event that is set by its first connection. Raises CannotListen."""
+def listening(endpoint: str, accepts: bool = True, needs_greeting: bool = False) -> Iterator[threading.Event]:
+    """Hold the port of an endpoint, and yield an event that is set by its first connection. Raises CannotListen.
+
+    With `needs_greeting`, only connections from ZeroMQ count, and those of port scanners and monitors do not.
+    """
     place, reached = parse(endpoint), threading.Event()
     is_ipv6 = socket.has_dualstack_ipv6() if place.is_name else ":" in place.host
 
     def accept() -> None:
         with suppress(OSError):  # The block has ended.
             while True:
-                listener.accept()[0].close()
-                reached.set()
+                with listener.accept()[0] as connection, suppress(OSError):
+                    connection.settimeout(GREETING_S)
+                    if not needs_greeting or connection.recv(1) == b"\xff":
+                        reached.set()
 
     with socket.socket(socket.AF_INET6 if is_ipv6 else socket.AF_INET) as listener:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

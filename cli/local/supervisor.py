@@ -33,7 +33,7 @@ from ...broker.storage.late_files import LateFiles
 from ...client.login.starting_pools import announce_pool
 from ...compute.pool.launcher import MPI_IS_OPTIONAL
 from ...compute.pool.registry import pool_status, retire_pool
-from ...compute.process.forked import Child
+from ...compute.process.forked import Child, dismiss
 from ...compute.process.process_table import how_it_ended
 from ..common.exit_codes import SIGNALLED, Refused
 from ..common.options import DEFAULT_ENDPOINT
@@ -52,6 +52,7 @@ STEADY_S: Final = 60.0  # After a pool has run for this many seconds, its earlie
 # exit again, for example because its Slurm job is about to end.
 BRIEF_S: Final = 5.0
 POLL_S: Final = 0.25  # The interval between checks while a pool is confined, or is waiting for its restart.
+REFRESH_S: Final = 20.0
 START_POLL_S: Final = 0.05
 STOP_POLL_S: Final = 0.01
 TOKEN_FILE: Final = "pools.token"  # The file in the data directory that holds the pools' token.
@@ -107,13 +108,14 @@ class _Signals:
         self._reader, self._writer = socket.socketpair()
         self._writer.setblocking(False)
 
-    def listen(self, daemon: Child, is_interactive: bool) -> None:
+    def listen(self, daemon: Child | None) -> None:
+        """Install the handlers. SIGHUP goes to `daemon`, or else stops everything."""
         signal.set_wakeup_fd(self._writer.fileno(), warn_on_full_buffer=False)
         signal.signal(signal.SIGCHLD, lambda number, frame: None)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGCHLD})  # The parent process may have blocked it.
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, self._stop_soon)
-        if not is_interactive:
+        if daemon is not None:
             signal.signal(signal.SIGHUP, lambda number, frame: daemon.send_signal(number))
         # Under `nohup`, SIGHUP is ignored and must stay ignored.
         elif signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:
@@ -162,7 +164,6 @@ def supervise(
     `listen` wait for missing queues until the pools are ready, or until a pool has exited. If the node `is_joining`,
     its broker may wait for a third host, so the pools start without it.
     """
-    again = threading.Event()  # Set by a second Ctrl-C or SIGTERM.
     refuse_second(data, [tasks for pool in pools for tasks in pool.tasks])
     file = data / ENDPOINT_FILE
     file.unlink(missing_ok=True)
@@ -176,7 +177,7 @@ def supervise(
         endpoint = others[0] if is_joining else wait_listening(file, daemon, patience_s=math.inf)
         # Handle signals only from here on. While the broker is starting, a signal kills this process and the broker at
         # once.
-        signals.listen(daemon, is_interactive=ready is not None)
+        signals.listen(daemon if ready is None else None)
         endpoints = [endpoint, *(other for other in others if other != endpoint)]
         pool_processes = _pool_processes(pools, endpoints, pool_name, flags, confined)
         has_key, files = False, LateFiles(data)
@@ -201,13 +202,37 @@ def supervise(
     finally:
         signals.close()
         starting.close()
-        # Listen for a second signal only now. The first one may arrive twice, from the terminal and from the shell.
-        if pool_processes:
-            for number in (signal.SIGTERM, signal.SIGINT):
-                signal.signal(number, lambda number, frame: again.set())
-        _stop_all([each.process for each in pool_processes if each.process is not None], again)
+        _stop_all(pool_processes)
         code = stop(daemon)
     return code if code >= 0 else SIGNALLED - code
+
+
+def supervise_pool(
+    pool: Pool, name: str, flags: Sequence[str], confined: Confinement | None, refresh: Callable[[], None],
+    ready: Callable[[Sequence[str]], None],
+) -> int:  # fmt: skip
+    """Run a pool without a broker until a signal stops it, as `supervise` would.
+
+    `refresh` is called before each start of the pool, and every REFRESH_S. Its exceptions stop the pool.
+    """
+    dismiss("serve")
+    (each,), signals, refresh_s, is_ready = _pool_processes([pool], (), name, flags, confined), _Signals(), 0.0, False
+    try:
+        signals.listen(None)
+        while not signals.is_stopping:
+            if (now_s := time.monotonic()) >= (refresh_s if each.process else each.due_s):
+                refresh()
+                refresh_s = now_s + REFRESH_S
+            _hide_replaced_secrets(confined, [each])
+            each.restart_if_ended(now_s)
+            if not is_ready and (queues := _queues_of_all([each])) is not None:
+                is_ready = True
+                ready(queues)
+            signals.wait(REFRESH_S if is_ready and each.process and confined is None else POLL_S)
+    finally:
+        signals.close()
+        _stop_all([each])
+    return 0
 
 
 def refuse_second(data: Path, tasks: Sequence[str]) -> None:
@@ -267,8 +292,12 @@ def _queues_of_all(pool_processes: Sequence[_PoolProcess]) -> list[str] | None:
     return [queue for pid in pids for queue in ready[pid]]
 
 
-def _stop_all(processes: Sequence[Child], now: threading.Event) -> None:
-    """Stop the pools. They give running jobs time to finish, unless `now` is set."""
+def _stop_all(pool_processes: Sequence[_PoolProcess]) -> None:
+    """Stop the pools. They give running jobs time to finish, unless a second Ctrl-C or SIGTERM arrives."""
+    processes, now = [each.process for each in pool_processes if each.process is not None], threading.Event()
+    # Listen for a second signal only now. The first one may arrive twice, from the terminal and from the shell.
+    for number in (signal.SIGTERM, signal.SIGINT) if pool_processes else ():
+        signal.signal(number, lambda number, frame: now.set())
     for process in processes:
         if process.poll() is None:
             process.terminate()

@@ -55,10 +55,15 @@ def digests_of(sources: Sources) -> str:
     return "".join(_digest(name) + _digest(_essence(source)) for name, source in sorted(sources.items()))
 
 
+def parse_digests(digests: str) -> dict[str, str]:
+    """Return the digest of each module's text by the digest of its name, given the result of `digests_of`."""
+    parts = (digests[at : at + _LENGTH] for at in range(0, len(digests), _LENGTH))
+    return dict(zip(parts, parts, strict=False))
+
+
 def compare(namespaces: Sequence[Mapping[str, Any]], digests: str) -> Comparison:
     """Compare the modules with these globals, and all that they import. A module that one side lacks is skipped."""
-    parts = (digests[at : at + _LENGTH] for at in range(0, len(digests), _LENGTH))
-    theirs, roots = dict(zip(parts, parts, strict=False)), {import_name(each): each for each in namespaces}
+    theirs, roots = parse_digests(digests), {import_name(each): each for each in namespaces}
     files = cache(lambda top: dict(modules.files_of(top, top)))
     found = Comparison(next(iter(roots), ""), {}, [])
     waiting, seen = [*roots], set()

@@ -161,6 +161,7 @@ class _Run:
                     client._connection.retry_for(RETRY_FOR_S * 1000)
                 error = self._serve(client, is_mpi_optional)
         finally:
+            self._state_file.report_interrupted(self._supervisor.interrupted if self._supervisor else 0)
             self._state_file.remove()
         if self._tracing is not None:
             self._tracing.flush()

@@ -228,6 +228,11 @@ class StateFile:
             write_durably(_token_file(self.path), token.encode())
             os.environ["PENSTOCK_TOKEN_FILE"] = str(_token_file(self.path))
 
+    def report_interrupted(self, count: int) -> None:
+        """Tell `stop_and_count` how many jobs were interrupted. Its file exists only while it waits."""
+        with suppress(OSError), _count_file(self.path).open("r+") as file:
+            file.write(str(count))
+
     def remove(self) -> None:
         for path in (self.path, _wanted_file(self.path), _token_file(self.path), _beat_file(self.path)):
             path.unlink(missing_ok=True)
@@ -239,6 +244,10 @@ def _token_file(state_file: Path) -> Path:
 
 def _beat_file(state_file: Path) -> Path:
     return state_file.with_suffix(".beat")
+
+
+def _count_file(state_file: Path) -> Path:
+    return state_file.with_suffix(".interrupted")
 
 
 def _wanted_file(state_file: Path) -> Path:
@@ -325,16 +334,25 @@ def stop_pool(name_or_pid: str | int, state_dir: Path | None = None, timeout_s: 
     Raises NotFound if there is no such pool, InvalidArgument if several pools have this name, and Timeout if the pool
     has not exited after `timeout_s`.
     """
+    return stop_and_count(name_or_pid, state_dir, timeout_s)[0]
+
+
+def stop_and_count(name_or_pid: str | int, state_dir: Path | None, timeout_s: float) -> tuple[PoolState, int]:
+    """Like `stop_pool`, but also return the number of interrupted jobs. Pools before 0.7.0 do not report it."""
     path, pool = _find_pool(name_or_pid, state_dir)
-    os.kill(pool.pid, signal.SIGTERM)
 
     def ended() -> bool:
         nonlocal pool
         pool = read_state(path) or pool
         return not pool.alive
 
-    wait_until(ended, timeout_s, f"pool {pool.name} (pid {pool.pid}) to exit; it is still shutting down")
-    return replace(pool, phase="ended", processes={}, running=[])
+    with _count_file(path).open("a+") as count:
+        try:
+            os.kill(pool.pid, signal.SIGTERM)
+            wait_until(ended, timeout_s, f"pool {pool.name} (pid {pool.pid}) to exit; it is still shutting down")
+        finally:
+            _count_file(path).unlink(missing_ok=True)
+        return replace(pool, phase="ended", processes={}, running=[]), int(count.read() or 0)
 
 
 def retire_pool(pid: int, state_dir: Path | None = None) -> bool:

@@ -136,6 +136,7 @@ class Supervisor:
         # Called about once a second to show that the pool is alive. Its argument says whether the broker is reachable.
         self.beat: Callable[[bool], None] = lambda is_connected: None
         self.free_elsewhere: Callable[[str, str], int] = lambda queue, task: 0  # See `PoolReporter.free_elsewhere`.
+        self.interrupted = 0  # The number of jobs that were still running when the pool had to stop.
         self._is_retiring = False
         self._outage_log = OutageLog()
         self._check_s = 0.0
@@ -418,6 +419,7 @@ class Supervisor:
 
     def _interrupt_running(self) -> None:
         """Interrupt the tasks that `_close` is about to kill, and handle their frames while they clean up."""
+        self.interrupted = sum(call["jobs"] for call in self._dispatcher.calls())
         for rank in self._workers.pids:
             if self._scheduler.chunks_of(rank):
                 self._workers.restart(rank)

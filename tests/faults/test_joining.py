@@ -6,6 +6,7 @@ import os
 import re
 import signal
 import subprocess
+import textwrap
 from pathlib import Path
 
 import pytest
@@ -44,7 +45,7 @@ class Host(Machine):
         super().__init__(hosts, number)
         self.stack, self.log = stack, self.home / "log"
         self._program[:0] = ["unshare", "--uts", "sh", "-c", f'hostname n{number} && exec "$@"', "sh"]
-        others = "".join(f"{hosts.host(other)} n{other}\n" for other in range(1, 5) if other != number)
+        others = "".join(f"{hosts.host(other)} n{other}\n" for other in range(1, 6) if other != number)
         hosts.write_hosts(number, OWN_LINES["debian"].format(name=f"n{number}") + others)
         (self.home / "model.py").write_text(MODEL)
         (self.home / "dying.py").write_text(DYING)
@@ -90,7 +91,7 @@ def site(short):
 
 def test_the_commands_of_the_manual_form_a_cluster_that_survives_the_loss_of_each_host(site):
     network, *hosts, _ = site
-    (one, two, three), lines = hosts, re.findall(r"^n\d\$ (.*)", PAGE.read_text(), re.MULTILINE)
+    (one, two, three), lines = hosts, re.findall(r"^n\d\$ (.*)", PAGE.read_text(), re.MULTILINE)[:4]
     assert re.findall(r"^n\d\$ (.*)", (PAGE.parents[2] / "README.md").read_text(), re.MULTILINE) == lines
     one.start(lines[0])
     two.start(lines[1], invitation := one.invitation())
@@ -156,7 +157,8 @@ def test_a_join_that_goes_wrong_harms_nobody(site):
     for host in (one, two, three):
         stop(host.process)  # This writes a checkpoint, which has the node's old public key.
     two.ok("penstock backup saved")  # This backup has no secret key.
-    two.ok("rm -r penstock-data && mv saved penstock-data && penstock cluster force-new --yes")
+    two.ok("rm -r penstock-data && mv saved penstock-data")
+    two.ok("penstock cluster force-new --yes --config penstock-data/cluster.toml")
     two.start(JOIN)
     two.wait_for("If you need another invitation")
     assert "No invitation is read" in two.log.read_text()
@@ -172,9 +174,43 @@ def test_hosts_join_at_once_and_confined_pools_keep_their_own_queues(site):
         (host.home / "own.py").write_text(f"import penstock\n@penstock.task(queue='q{host.number}')\ndef f(): return 7")
         host.start("penstock up --tasks own --allow math --ranks 1 --no-mpi --no-web --join -", invitation)
     one.wait_for("three voting nodes")
-    (late,) = wait_until(lambda: [it for it in others if it.process.poll() is not None], "the refusal of a fourth host")
-    assert re.search("already has three nodes|when three nodes vote", late.log.read_text())
+    fourth = re.compile("already has three nodes|when three nodes vote|runs only a pool")
+    (late,) = wait_until(lambda: [it for it in others if fourth.search(it.log.read_text())], "a fourth host")
     others.remove(late)
     for host in others:
         host.wait_for("Ctrl-C stops both")
     assert [one.ok(f"penstock job submit q{it.number} '{{}}' --wait") for it in others] == ["7", "7"]
+
+
+@pytest.mark.long
+def test_a_founder_changes_its_name_while_it_is_alone_and_never_starts_a_second_cluster(site):
+    _, one, two, three, _ = site
+    elsewhere = "env PENSTOCK_ENDPOINT=tcp://127.0.0.1:9"
+    one.start(f"{elsewhere} penstock serve --host {one.address}")
+    first = one.invitation()
+    assert "unset PENSTOCK_ENDPOINT" in one.log.read_text()
+    one.ok("penstock queue create kept")
+    stop(one.process)
+    one.start("penstock serve --host n1")
+    invitation = one.invitation()
+    assert invitation != first
+    assert "kept" in one.ok("penstock queue list")
+    mail = "Hello,\n" + "".join(f"> {line}\r\n" for line in textwrap.wrap(f'"{invitation}"', 70)) + "> Regards\n"
+    two.start(f"{elsewhere} {JOIN}", mail)
+    two.wait_for("waits for a third host")
+    assert "2\twaiting" in one.ok("penstock node list")
+    assert "down" not in one.run("penstock health --all").stdout
+    three.start(JOIN, invitation)
+    one.wait_for("three voting nodes")
+    stop(one.process)
+    assert "penstock cluster remove n1 --yes" in one.refused(f"penstock serve --host {one.address}")
+    assert "does not start a second cluster" in one.refused("penstock serve --host n1 --data empty")
+    for host in two, three:
+        stop(host.process)
+    one.start("penstock serve --host n1 --data empty")
+    one.wait_for("keep it secret")
+    assert "whose login admin-on-n1 is kept" in one.log.read_text()
+    stop(one.process)
+    for host in two, three:
+        host.start("penstock serve")
+    assert "kept" in one.ok("penstock queue list --timeout 50s")

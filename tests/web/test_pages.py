@@ -146,6 +146,15 @@ def test_the_page_of_pools_shows_on_which_host_each_rank_is(
     assert "0 n1 idle 1 n2 idle" in text
 
 
+def test_a_host_is_drained_and_resumed_on_the_page_of_pools(web: TestClient, broker: Broker, shop: penstock.Client):
+    with broker.connect() as pool:
+        pool._run(report_pool(PoolInfo("<n3>", 7, "p", "ready", ("orders",), 2, 0, 0, 0, 0, "t", 0), wire.REVISION))
+        assert "Drain &lt;n3&gt;" in page(web, "/pools")
+        for button, phase in ("drain", "drained"), ("resume", "ready"):
+            web.post(f"/pools/{button}", data={"host": "<n3>"}, headers=SAME_SITE)
+            assert f"{phase}, up for" in page(web, "/pools")
+
+
 def test_the_page_of_a_job_says_how_to_submit_it_again(web: TestClient, shop: penstock.Client) -> None:
     shop.submit("orders", {"name": "Bo's"}, task="bill", cores=4, memory="2GiB")
     text = unescape(page(web, f"/jobs/orders/{shop.describe('orders').next - 1}"))

@@ -7,7 +7,18 @@ from collections.abc import Sequence
 from heapq import nlargest
 from typing import Any, Final
 
-from ....client.alerts import CLUSTER, LOW_ROOM, Alert, explained, of_cluster, of_queues
+from ....client.alerts import (
+    CLUSTER,
+    LOW_ROOM,
+    POOL,
+    Alert,
+    explained,
+    may_wait,
+    name_node,
+    of_cluster,
+    of_pools,
+    of_queues,
+)
 from ....client.overview import QueueCounts
 from ....client.types.cluster_info import ClusterInfo
 from ....common.errors import NotFound
@@ -30,7 +41,7 @@ async def overview(view: View) -> dict[str, Any]:
     counts, cluster, pools, events = await asyncio.gather(
         view.sampler.overview(), cluster_of(view), view.sampler.shared("pools", view.client.pools), _events(view)
     )
-    found = [*(of_cluster(cluster) if cluster else ()), *of_queues(counts.queues.values())]
+    found = [*(of_cluster(cluster) if cluster else ()), *of_pools(pools), *of_queues(counts.queues.values())]
     busiest = view.kept("busiest", lambda: [it.name for it in nlargest(BUSIEST, counts.queues.values(), key=_activity)])
     rooms = [member.room_bytes for member in cluster.members if member.room_bytes is not None] if cluster else []
     samples = view.sampler.samples
@@ -46,6 +57,8 @@ async def overview(view: View) -> dict[str, Any]:
         "more_alerts": len(found) - ALERTS,
         "busiest": [(counts.queues[name], spark_of(samples, name)) for name in busiest if name in counts.queues],
         "cluster": cluster,
+        "name_node": name_node,
+        "may_wait": may_wait,
         "pools": pools,
         "lost": [period for period in await ended_pools(view) if period.how == "lost"][:ALERTS],
         "studies": await recent_studies(view, [*counts.queues.values()], ALERTS),
@@ -68,7 +81,7 @@ def _activity(counts: QueueCounts) -> tuple[float, int]:
 
 
 async def _explained(view: View, it: Alert) -> Alert:
-    if it.kind == CLUSTER or not view.may("describe", it.name):
+    if it.kind in (CLUSTER, POOL) or not view.may("describe", it.name):
         return it
     try:
         return explained(it, await view.sampler.shared(("describe", it.name), lambda: view.client.describe(it.name)))

@@ -5,9 +5,12 @@ from __future__ import annotations
 import time
 from typing import Any
 
+from starlette.datastructures import FormData
+
+from ....client.connection.operations import drain_pools
 from ....client.overview import matcher
 from ....client.types.info import PoolInfo
-from ..page import page
+from ..page import Done, action, page
 from ..studies import ended_pools
 from ..view import View
 
@@ -23,9 +26,26 @@ async def pools(view: View) -> dict[str, Any]:
     now_ms = time.time() * 1000
     ended = [it for it in await ended_pools(view) if fits(it.name) or fits(it.host) or any(map(fits, it.queues))]
     return {
+        "may_drain": lambda pool: all(view.may("pause", queue) for queue in pool.queues),
         "rows": [(it, _busy(it, now_ms)) for it in rows], "size": len(found), "now_ms": now_ms,
         "ended": ended[:ENDED_MAX],
     }  # fmt: skip
+
+
+@action("/pools/drain")
+async def drain(view: View, form: FormData) -> Done:
+    host = await _change(view, "pool_drain", form)
+    return Done(f"{host} finishes its jobs, and gets no more. You can switch it off once its pools are drained.")
+
+
+@action("/pools/resume")
+async def resume(view: View, form: FormData) -> Done:
+    return Done(f"{await _change(view, 'pool_resume', form)} gets jobs again.")
+
+
+async def _change(view: View, op: str, form: FormData) -> str:
+    revision = view.client._connection.session.revision
+    return str((await view.client._run(drain_pools(op, str(form.get("host", "")), revision)))["host"])
 
 
 def _busy(pool: PoolInfo, now_ms: float) -> float:

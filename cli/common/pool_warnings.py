@@ -1,0 +1,61 @@
+"""The warnings of `penstock health --all` about pools that still work, but need attention."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from itertools import combinations
+from typing import TYPE_CHECKING, Final
+
+from ...common.errors import InvalidArgument, NotFound
+from ...common.units import moment_text
+from ...protocol.headers import pool_option
+
+if TYPE_CHECKING:
+    from ...client import Client
+    from ...client.types.info import PoolOffer
+
+SOON_MS: Final = 14 * 86_400_000
+
+
+def find_warnings(client: Client) -> Iterator[str]:
+    from ...alloc.script import job_name  # Imported late to keep startup fast.
+    from ...client.connection.operations import pool_offers
+
+    offers = client._run(pool_offers())
+    for queue in sorted({queue for it in offers for queue, _ in it.runs}):
+        yield from _compare_code(client, queue, offers)
+    for it in offers:
+        # The token of an allocation lasts as long as the allocation, and is not meant to be renewed.
+        is_allocated = it.token and it.token[0] == job_name(it.info.name.rpartition("/")[2]) and "/" in it.info.name
+        if it.token and it.token[1] < time.time() * 1000 + SOON_MS and not is_allocated:
+            yield (
+                f"the token {it.token[0]!r} of the pool {it.info.name} on {it.info.host} expires at "
+                f"{moment_text(it.token[1])}, and the pool then stops: restart it with a new token"
+            )
+
+
+def _compare_code(client: Client, queue: str, offers: Sequence[PoolOffer]) -> Iterator[str]:
+    """Warn if two pools have a task in common, and different versions of a module that both have loaded."""
+    from ...client.code.comparing import parse_digests
+    from ...client.connection.operations import pool_code
+
+    tasks, hosts = dict[str, set[str]](), dict[str, set[str]]()
+    for it in offers:
+        if own := {task for name, task in it.runs if name == queue and not pool_option(task)}:
+            tasks.setdefault(it.info.code, set()).update(own)
+            hosts.setdefault(it.info.code, set()).add(it.info.host)
+    modules = dict[str, dict[str, str]]()
+    for code in tasks if len(tasks) > 1 else ():
+        with suppress(InvalidArgument, NotFound):  # The broker is too old, or the queue has just been deleted.
+            modules[code] = parse_digests(client._run(pool_code(queue, code))["modules"])
+    for one, other in combinations(sorted(tasks), 2):
+        ours, theirs = modules.get(one), modules.get(other)
+        is_same = ours and theirs and all(theirs.get(name, digest) == digest for name, digest in ours.items())
+        if (shared := tasks[one] & tasks[other]) and not is_same:
+            where = " and on ".join(f"{', '.join(sorted(hosts[code]))} (code {code})" for code in (one, other))
+            yield (
+                f"the pools on {where} run different code for the task {min(shared)} of {queue}, so results may "
+                "differ: copy the same files to all hosts, and restart their pools"
+            )

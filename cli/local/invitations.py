@@ -1,0 +1,64 @@
+"""Reads the invitation for `--join`, as it arrives through mail programs, chats and terminals."""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Generator, Iterable
+from contextlib import closing
+from itertools import islice
+from typing import Final
+
+from ...common.errors import InvalidArgument
+from ...common.text.decoding import read_text
+from ...protocol.users.addresses import TOKEN_PREFIX, Token
+
+LINES_MAX: Final = 1_000
+
+
+def read_invitation(file: str, prompt: str = "Invitation: ") -> Token:
+    """Return the token in a file, or on stdin if `file` is "-". Raises InvalidArgument."""
+    try:
+        if file != "-":
+            return _find_token(read_text(file).splitlines())
+        if not sys.stdin.isatty():
+            return _find_token(sys.stdin)
+        with closing(_read_hidden(prompt)) as lines:
+            return _find_token(lines)
+    except OSError as error:
+        hint = (
+            "name a file with the invitation that `penstock up --host NAME` has printed, or give `--join -` to paste it"
+        )
+        raise InvalidArgument(f"cannot read the invitation {file}: {error.strerror}", hint) from error
+    except InvalidArgument as error:
+        raise InvalidArgument(f"the invitation is not valid: {error.message}", error.hint) from error
+
+
+def _find_token(lines: Iterable[str]) -> Token:
+    """Join the words from the token's prefix on until the checksum is right. Quotes and other marks are skipped."""
+    text = ""
+    for line in islice(lines, LINES_MAX):
+        start = 0 if text else line.find(TOKEN_PREFIX)
+        for word in re.findall(r"[\w-]+", line[start:], re.ASCII) if start >= 0 else ():
+            try:
+                return Token.parse(text := text + word)
+            except InvalidArgument:
+                continue
+    return Token.parse(text)
+
+
+def _read_hidden(prompt: str) -> Generator[str, None, None]:
+    """Yield typed lines until an empty one. `getpass` would discard all but the first of several pasted lines."""
+    import termios
+
+    before, silent = termios.tcgetattr(sys.stdin), termios.tcgetattr(sys.stdin)
+    silent[3] &= ~termios.ECHO
+    termios.tcsetattr(sys.stdin, termios.TCSADRAIN, silent)
+    try:
+        sys.stderr.write(prompt)
+        sys.stderr.flush()
+        yield sys.stdin.readline()  # This line may be empty, because an invitation is printed between empty lines.
+        yield from iter(lambda: sys.stdin.readline().strip(), "")
+    finally:
+        termios.tcsetattr(sys.stdin, termios.TCSAFLUSH, before)
+        sys.stderr.write("\n")

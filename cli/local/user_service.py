@@ -1,0 +1,138 @@
+"""Installs the running `up` or `serve` command as a systemd user service, for `--systemd`."""
+
+from __future__ import annotations
+
+import os
+import pwd
+import re
+import socket
+import subprocess
+import zlib
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Final
+
+import click
+from click.core import ParameterSource
+
+from ...common.durable_file import make_folder, write_durably
+from ...common.errors import InvalidArgument
+from ..common import output
+from ..common.exit_codes import Refused
+from .processes import PENSTOCK
+
+# Other variables may hold secrets. The last two say where the logins and the states of the pools are.
+VARIABLES: Final = ("PATH", "PYTHONPATH", "LD_LIBRARY_PATH", "XDG_CONFIG_HOME", "PENSTOCK_STATE_DIR")
+LEFT_OUT: Final = ("host", "join", "systemd", "parent_pid", "requires")
+# The unit has no sandbox, which would break --allow and GPUs. Its type is not `notify`, because the second host of a
+# cluster is not ready before the third. It has no ExecReload, because SIGHUP stops `up`.
+UNIT: Final = """\
+[Unit]
+Description=Penstock
+# Other hosts may share this home directory.
+ConditionHost={host}
+{assertions}
+StartLimitIntervalSec=0
+
+[Service]
+Type=exec
+WorkingDirectory={directory}
+{environment}
+ExecStart={command}
+Restart=always
+RestartSec=5
+# SIGTERM is for the main process only. It stops the pools first, which need the broker to report their last results.
+KillMode=mixed
+# If a job takes too much memory, the system kills its process. The broker and the other jobs go on.
+OOMPolicy=continue
+
+[Install]
+WantedBy=default.target
+"""
+
+
+def name_unit(data: Path) -> str:
+    """Return the name of the unit for a data directory on this host."""
+    data = data.absolute()
+    project = data.parent.name if data.name == "penstock-data" else data.name
+    name = re.sub(r"[^A-Za-z0-9-]", "-", f"penstock-{socket.gethostname()[:64]}-{project[:64]}")
+    return f"{name}-{zlib.crc32(os.fsencode(data)) & 0xFFFF:04x}.service"
+
+
+def enable_lingering() -> None:
+    """Let this user's services run without a login. Raises Refused if that is not allowed, or there is no systemd."""
+    user = pwd.getpwuid(os.getuid()).pw_name
+    refused = _run("loginctl", "enable-linger", user)
+    if refused.returncode and _run("loginctl", "show-user", user, "--property=Linger").stdout.strip() != "Linger=yes":
+        hint = f"run `sudo loginctl enable-linger {user}`, and repeat this command"
+        raise Refused(f"a service would stop when you log out: {refused.stderr.strip()}", hint)
+    _systemctl("daemon-reload")
+
+
+def install(data: Path, config: str | None, required: Sequence[Path]) -> None:
+    """Write, enable and start the unit. It refuses to start if one of the paths in `required` is missing."""
+    context, name = click.get_current_context(), name_unit(data)
+    paths = {"data": str(data.absolute()), "config": config and os.path.abspath(config)}
+    command = [*PENSTOCK, str(context.command.name), *_format_options(context, paths)]
+    command += [f"--requires={path.absolute()}" for path in required]
+    variables = (f"{each}={os.environ[each]}" for each in VARIABLES if os.environ.get(each))
+    text = UNIT.format(
+        host=socket.gethostname(),
+        assertions="\n".join(f"AssertPathExists={_escape(str(path.absolute()))}" for path in required),
+        directory=_escape(os.getcwd()),
+        environment="\n".join(f"Environment={_quote(each)}" for each in variables),
+        command=" ".join([_quote(command[0]), *(_quote(word).replace("$", "$$") for word in command[1:])]),
+    )
+    file = Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config", "systemd", "user", name)
+    make_folder(file.parent)
+    write_durably(file, os.fsencode(text))
+    for words in ("daemon-reload",), ("enable", str(file)), ("restart", name):
+        _systemctl(*words)
+    output.note(
+        f"The service has been started, and starts again after a reboot. Of your environment variables, it has only "
+        f"{', '.join(each for each in VARIABLES if os.environ.get(each))}.\n"
+        f"    its log:        journalctl --user -u {name}\n"
+        f"    more variables: systemctl --user edit {name}\n"
+        f"    uninstall:      systemctl --user disable --now {name}"
+    )
+    output.one({"unit": str(file)}, context.obj.json)
+
+
+def _format_options(context: click.Context, paths: Mapping[str, str | None]) -> Iterator[str]:
+    """Yield the options that the user has given, with `paths` in place of the values that have these names."""
+    for option in context.command.params:
+        name = option.name or ""
+        value = paths.get(name, context.params.get(name))
+        is_default = name not in paths and context.get_parameter_source(name) is ParameterSource.DEFAULT
+        if name in LEFT_OUT or value is None or is_default:
+            continue
+        if isinstance(value, bool):
+            yield from (option.opts if value else option.secondary_opts)[:1]
+        else:
+            for each in value if isinstance(value, tuple) else (value,):
+                yield from (option.opts[0], str(each))
+
+
+def _escape(text: str) -> str:
+    if re.search(r"[\0-\x1f]|[\\ ]$", text):
+        raise InvalidArgument(f"a systemd unit cannot hold {text!r}", "use a name without control characters")
+    return text.replace("%", "%%")
+
+
+def _quote(word: str) -> str:
+    is_plain = re.fullmatch(r"[\w@%+=:,./*-]+", word)
+    return _escape(word if is_plain else '"{}"'.format(re.sub(r'["\\]', r"\\\g<0>", word)))
+
+
+def _systemctl(*words: str) -> None:
+    if (done := _run("systemctl", "--user", *words)).returncode:
+        hint = "log in as this user, for example with ssh, and not through su or sudo"
+        raise Refused(f"`systemctl --user {' '.join(words)}` has failed: {done.stderr.strip()}", hint)
+
+
+def _run(*command: str) -> subprocess.CompletedProcess[str]:
+    try:
+        return subprocess.run(command, capture_output=True, text=True, check=False)
+    except FileNotFoundError as error:
+        hint = "leave out --systemd, and start the command with the service manager of this system"
+        raise Refused(f"this host has no {command[0]}", hint) from error
