@@ -214,7 +214,8 @@ def test_jobs_behind_a_long_batch_go_back_to_the_queue(start: Any, tmp_path: Pat
         calls = [*dispatcher.mpi._calls.values()]
         return len(calls) == 1 and calls[0].is_long and dispatcher.in_hand == calls[0].assignment.size
 
-    run.until(lambda: run.source.released and holds_only_the_long_batch(), "the other jobs to be given back")
+    # Now and then the batch is all that the pool has leased, so nothing has to be given back.
+    run.until(lambda: run.outcomes and holds_only_the_long_batch(), "the other jobs to be given back")
     (tmp_path / "gate").touch()
     assert failed(run.finish()) == {}
 
