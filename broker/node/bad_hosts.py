@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from ...common.units import age_text
 from ...peers import commands as cmd
 from ...protocol.limits import WANTED_MAX
 from ..queues.job_records import NACKED
@@ -61,12 +62,13 @@ class Score:
 
 
 class Taker(NamedTuple):
-    """A running pool that accepts a certain job."""
+    """A running pool that accepts a certain job, or would if it were not drained."""
 
     session: int
     owner: str
     host: str
     score: Score
+    is_drained: bool
 
 
 class Verdict(NamedTuple):
@@ -116,13 +118,14 @@ class BadHosts:
         end, item = min(end, stop or end), queue.groups[""].pending.at(first)
         if item is not None and (record := queue.job_records.at(first)) is not None:
             end = min(end, record.end)
-            if self._awaited_hosts(session, queue, item, first):
+            if self._awaited_hosts(session, queue, item, first)[0]:
                 return Verdict(end, False, work.user)
         score = self.scores.get(session, {}).get(work)
         if score is None or len(score.failed) < MANY:
             return Verdict(end, True, work.user)
         host = self._host_of(session)
-        if not score.is_outlier(it.score for it in self._takers(queue, first) if it.host != host):
+        others = (it.score for it in self._takers(queue, first) if it.host != host and not it.is_drained)
+        if not score.is_outlier(others):
             return Verdict(end, True, work.user)
         # A pause is as long as the failures have lasted. So it doubles, and a mistaken pause is short.
         if now_ms < score.last_ms + min(max(1, score.last_ms - score.first_ms), PAUSE_MAX_MS):
@@ -136,9 +139,16 @@ class BadHosts:
             return ""
         failures = {it.owner: it for it in _failures(queue, offset)}
         for taker in self._takers(queue, offset) if failures else ():
-            if taker.owner in failures and (hosts := self._awaited_hosts(taker.session, queue, item, offset)):
-                others, reason = " or ".join(sorted(hosts)[:MANY]), failures[taker.owner].reason
-                return f"it waits for a free rank on {others}, because it has failed on {taker.host} with {reason}"
+            if taker.owner not in failures:
+                continue
+            hosts, left_ms = self._awaited_hosts(taker.session, queue, item, offset)
+            if hosts:
+                others = " or ".join(sorted(hosts)[:MANY])
+                return (
+                    f"it waits up to {age_text(left_ms / 1000)} for a free rank on {others}, "
+                    f"because it has failed on {taker.host} with {failures[taker.owner].reason}. If the job itself is "
+                    f"wrong, run `penstock job cancel {queue.name}/{offset}`"
+                )
         return ""
 
     def is_failing(self, session: int, queue: Queue) -> bool:
@@ -158,26 +168,27 @@ class BadHosts:
         period = self._context.state.pools.current(session)
         return "" if period is None else period.host
 
-    def _awaited_hosts(self, session: int, queue: Queue, item: PendingRange, offset: int) -> set[str]:
-        """Return the hosts to which a pool must leave a failed job for now. The set is empty if it may take the job."""
+    def _awaited_hosts(self, session: int, queue: Queue, item: PendingRange, offset: int) -> tuple[set[str], int]:
+        """Return the hosts to which a pool must leave a failed job, and for how long. No host means no wait."""
         failures = _failures(queue, offset)
         # The other pools may keep returning the job, for example because it needs more ranks than they have.
         if not failures or item.attempt - failures[-1].attempt >= MANY:
-            return set()
+            return set(), 0
         takers, owners, host = self._takers(queue, offset), {it.owner for it in failures}, self._host_of(session)
         tried = {it.host for it in takers if it.owner in owners}
         if host not in tried:
-            return set()
-        awaited, wait_ms = {it.host for it in takers} - tried, BRIEF_MS
+            return set(), 0
+        awaited, wait_ms = {it.host for it in takers if not it.is_drained} - tried, BRIEF_MS
         if not any(it.score.is_proven for it in takers if it.host == host):
-            working = {
+            working = {  # A drained host counts here, because the job would die without it.
                 it.host
                 for it in takers
                 if it.score.is_proven or (it.host not in tried and self._is_at_work(it, queue, offset))
             }
             awaited, wait_ms = awaited | working, LONG_MS if working else UNSURE_MS if len(tried) == 1 else BRIEF_MS
         since_ms = max(failures[-1].at_ms, queue.clock.stamp_ms(item.due_ms) if item.due_ms > READY else 0)
-        return awaited if self._context.now_ms < since_ms + wait_ms else set()
+        left_ms = since_ms + wait_ms - self._context.now_ms
+        return awaited if left_ms > 0 else set(), left_ms
 
     def _is_at_work(self, taker: Taker, queue: Queue, offset: int) -> bool:
         """Return whether a pool holds jobs like this one, and is not known to fail them."""
@@ -192,14 +203,16 @@ class BadHosts:
         state.work += 1 + len(state.pools.open)
         for session in state.pools.open:  # Unlike the reports and the pulls, this is known right after a failover.
             period = state.pools.current(session)
-            if period is None or queue.name not in period.queues or state.pools.is_drained(period, queue.name):
+            if period is None or queue.name not in period.queues:
                 continue
             filters = [Wanted(self._reports.tasks_of(session, queue.name))]
             if session in self._latest:
                 filters = [wanted for name, _, wanted, *_ in self._latest[session] if name == queue.name]
             if self._reports.takes_jobs(session) and any(it.accepts(kind) for it in filters):
                 score = self.scores.get(session, {}).get(work) or Score()
-                found.append(Taker(session, period.owner, period.host, score))
+                found.append(
+                    Taker(session, period.owner, period.host, score, state.pools.is_drained(period, queue.name))
+                )
         return found
 
 

@@ -310,7 +310,8 @@ def _run_only_pool(
 
     def ready(queues: Sequence[str]) -> None:
         about = f"This host is no node of its cluster, and its pool runs the jobs of {', '.join(queues)}."
-        output.note("\n".join([about, *notes, "Ctrl-C stops it."]))
+        login = "Other commands need a login here: `penstock login ADDRESS`, from `penstock address` on a node."
+        output.note("\n".join([about, login, *notes, "Ctrl-C stops it."]))
         if options.json:
             output.print_json({"endpoint": None, "queues": queues, "data": settings.node.data})
 

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 import msgpack
 
 from ...client.jobs.commands import WHOLE_OUTPUT, check_of, is_excerpt
+from ...client.types.job_errors import other_host_in
 from ...common.errors import CommandFailed, InvalidArgument, NotFound, PenstockError, visible
 from ...protocol import values
 from ...protocol.job_status import UNFINISHED, JobStatus
@@ -101,7 +102,8 @@ class Outputs:
             if error is not None and result["exit_code"] < 0:
                 output.note(f"error: {error.message}")
             elif error is not None and len(self._jobs) > 1:
-                output.note(f"error: job {outcome.id} exited with code {result['exit_code']}")
+                where = f" on {host}" if (host := other_host_in(outcome.data)) else ""
+                output.note(f"error: job {outcome.id} exited with code {result['exit_code']}{where}")
         elif error is not None and not (is_cancelled and self._cancelled):  # Further cancelled jobs are only counted.
             print_error(error, as_json=False)
         if error is not None and not is_cancelled:

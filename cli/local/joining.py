@@ -36,6 +36,7 @@ from ...protocol.version import PROTOCOL
 from ..common import output
 from ..common.exit_codes import Refused
 from . import pool_host
+from .confinement import NAME as POOL_USER
 from .founding import announce, check_name
 from .init import parse_hosts
 from .invitations import read_invitation
@@ -234,8 +235,8 @@ def _join(invitation: Token, keys: KeyPair, own: Address, data: Path) -> str:
         with connect_with(Token(others, keys.secret), CONNECT_S) as client:
             if first.wait(DIAL_S) and second.wait(DIAL_S):
                 save_login(client, node, host, is_new=True)
-                for token in pool_host.find_tokens(client, host) if (data / HOST_TOKEN).exists() else ():
-                    client.users.revoke_token(*token)
+                if earlier := pool_host.find_own_token(client, data):
+                    client.users.revoke_token(earlier, POOL_USER)
                 write_durably(data / ADDRESS_FILE, f"{published_address(client._connection)}\n".encode())
                 return _joined_configuration(client, node)
             why = next((f" ({it.refusal})" for it in client.cluster().members if it.node == node and it.refusal), "")

@@ -11,12 +11,15 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from ...client import Client
+from ...client.alerts import name_node
 from ...client.login.keys import published_address
 from ...common.durable_file import write_durably
 from ...common.errors import NoQuorum, NotFound, PermissionDenied, Timeout, Unauthenticated
+from ...common.sockets.curve import pair_of, raw
 from ...common.text.endpoints import is_same_host
 from ...common.units import moment_text
 from ...protocol.users.addresses import Token
+from ...protocol.users.audit import fingerprint
 from ..common import output
 from ..common.exit_codes import Refused
 from .confinement import CONNECT_S, NAME, Confinement, make_pool_token
@@ -34,7 +37,8 @@ JOIN_AGAIN: Final = "run `penstock token add NAME --ttl 1h` on a node's host, an
 def trade_invitation(client: Client, host: str, tasks: Mapping[str, Tasks], data: Path) -> None:
     """Let an admin's client create a lasting token for the queues of this host, and store only that token."""
     name = (PREFIX + " ".join(dict.fromkeys([host, socket.gethostname()])))[:100]
-    if not (data / HOST_TOKEN).exists() and any(it.name == name for it in client.users.tokens()):
+    earlier = find_own_token(client, data)
+    if name != earlier and any(it.name == name for it in client.users.tokens()):
         raise Refused(
             f"a host with the name {host} has already joined",
             f"if it is gone or has lost its data, run `penstock cluster remove {host} --yes` on a node's host, and "
@@ -42,7 +46,17 @@ def trade_invitation(client: Client, host: str, tasks: Mapping[str, Tasks], data
         )
     role = f"{NAME}-{sha256(' '.join(sorted(tasks)).encode()).hexdigest()[:8]}"  # Hosts with equal queues share it.
     _store(data, Token.parse(make_pool_token(client, tasks, role, name)), client)
+    if earlier not in ("", name):
+        client.users.revoke_token(earlier, NAME)
     output.note("The cluster has all its nodes, so this host runs only a pool. It needs no invitation from now on.")
+
+
+def find_own_token(client: Client, data: Path) -> str:
+    """Return the name of the token for which this host has traded an invitation, or "" if there is none."""
+    if not (data / HOST_TOKEN).exists():
+        return ""
+    own = fingerprint(raw(pair_of(Token.parse((data / HOST_TOKEN).read_text()).secret).public))
+    return next((it.name for it in client.users.tokens() if (it.user, it.fingerprint) == (NAME, own)), "")
 
 
 def keep_token(client: Client, token: Token, tasks: Mapping[str, Tasks], data: Path) -> None:
@@ -65,7 +79,7 @@ def _check_rights(client: Client, tasks: Mapping[str, Tasks]) -> None:
         prepare_queues(client, tasks)
     except PermissionDenied as error:
         hint = f"choose among the token's queues with --queue. For a token with all queues of the tasks, {JOIN_AGAIN}"
-        raise Refused(f"this host's token does not cover {', '.join(tasks)}: {error.message}", hint) from error
+        raise Refused(f"this host's token does not cover all of {', '.join(tasks)}: {error.message}", hint) from error
 
 
 class TokenKeeper:
@@ -101,7 +115,7 @@ def find_tokens(client: Client, host: str) -> list[tuple[str, str]]:
     """Return the name and the user of each token that was traded for an invitation on this host."""
     tokens = client.users.tokens() if client._connection.credentials is not None else []
     traded = [it for it in tokens if it.user == NAME and it.name.startswith(PREFIX)]
-    exact = [it for it in traded if host in it.name.split()[1:]]
+    exact = [it for it in traded if host in (it.name, *it.name.split()[1:])]
     similar = [it for it in traded if any(is_same_host(host, name) for name in it.name.split()[1:])]
     return [(it.name, it.user) for it in exact or similar]
 
@@ -116,8 +130,9 @@ def find_given_token(client: Client, host: str) -> tuple[str, str]:
     own = {keys[it.client] for it in pools if it.client in keys and is_same_host(host, it.host)}
     limited = [(it.name, it.user) for it in (client.users.tokens() if own else ()) if it.scope is not None]
     if len(found := [it for it in limited if it in own]) != 1:
-        hint = "see `penstock cluster status`. If the host has joined with a limited token, see `penstock token list`"
-        raise NotFound(f"{host} is no node, and has no token of its own", hint)
+        nodes = ", ".join(map(name_node, client.cluster().members))
+        hint = f"the nodes are {nodes}. If the host has joined with a limited token, see `penstock token list`"
+        raise NotFound(f"no node has joined under the name {host}, and no token belongs to that host", hint)
     name, user = found[0]
     if others := {it.host for it in pools if keys.get(it.client) == found[0] and not is_same_host(host, it.host)}:
         hint = f"stop its pool, or remove all these hosts with `penstock token revoke {name!r} --of {user}`"

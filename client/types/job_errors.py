@@ -193,6 +193,13 @@ def reason_of(error: BaseException | Mapping[str, Any] | str) -> str:
     return shortened(reason[:REASON_KEPT_MAX], 4 * REASON_KEPT_MAX)
 
 
+def other_host_in(data: bytes | None) -> str:
+    """Return the host that a packed error comes from, or "" if that is unknown or this host."""
+    error = values.unpack(data) if data else None
+    host = str(error.get("host") or "") if isinstance(error, Mapping) else ""
+    return "" if host == socket.gethostname() else host
+
+
 def job_failed(job: str, data: bytes | None, reason: str | None) -> JobFailed:
     """Return the JobFailed or CommandFailed exception for a dead job."""
     error = values.unpack(data) if data else None
@@ -201,7 +208,7 @@ def job_failed(job: str, data: bytes | None, reason: str | None) -> JobFailed:
     error_type, message = str(error.get("type") or ""), str(error.get("message") or reason or "")
     rank = error.get("rank")
     where = f" on rank {rank}" if rank is not None else ""
-    if (host := error.get("host")) and host != socket.gethostname():
+    if host := other_host_in(data):
         where += f" of {host}" if where else f" on {host}"
     text = f"job {job} failed{where}: {error_type + ': ' if error_type else ''}{message}"
     rank = rank if isinstance(rank, int) else None

@@ -77,7 +77,10 @@ class Refusals:
             remedy = "give both the same list of [[cluster.peer]] with public keys, and security.curve = true"
         elif status == REMOVED:
             reason = f"the cluster has removed the node with the key of node {self._node}"
-            remedy = "stop this node; if it is a new node that reuses a lost node's key, run `penstock cluster add`"
+            remedy = (
+                "stop this node; if it is a new node that reuses a lost node's key, run `penstock cluster add`. "
+                "To come back with --join, move the data directory away first"
+            )
         else:
             reason = f"it does not list the key of node {self._node}"
             remedy = "if this node is new, run `penstock cluster add`; otherwise correct its public_key there"

@@ -85,6 +85,18 @@ def test_a_job_does_not_wait_for_a_host_that_takes_no_jobs(how):
     assert lab.run([Job(0, "a")]) < (20_000 if how == "lost" else 1_000)
 
 
+def test_jobs_that_work_only_on_a_drained_host_wait_for_it():
+    lab = Lab("ab")
+    lab.run([Job(500, "a")] * 4)
+    lab.user.do("pool_drain", pool="b")
+    lab.add([Job(500, "a")] * 20)
+    lab.wait(20_000)
+    assert "for a free rank on b" in lab.explain(4)
+    lab.user.do("pool_resume", pool="b")
+    lab.run()
+    assert lab.dead == 0
+
+
 def test_a_plain_consumer_gets_a_failed_job_first_and_at_once():
     lab = Lab("ab", ranks=1)
     lab.add([Job(10**9), WRONG])

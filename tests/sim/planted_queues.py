@@ -348,4 +348,4 @@ def _(right, leasing, session, queue):
 
 @plant("a retry waits for all hosts", 42, "penstock.broker.node.bad_hosts.BadHosts._awaited_hosts", feature="hosts")
 def _(right, hosts, session, queue, item, offset):
-    return {"another host"} if item.failures > 2 else right(hosts, session, queue, item, offset)
+    return ({"another host"}, 1) if item.failures > 2 else right(hosts, session, queue, item, offset)

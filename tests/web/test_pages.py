@@ -155,6 +155,14 @@ def test_a_host_is_drained_and_resumed_on_the_page_of_pools(web: TestClient, bro
             assert f"{phase}, up for" in page(web, "/pools")
 
 
+def test_the_console_names_a_host_that_keeps_failing(web: TestClient, broker: Broker, shop, monkeypatch):
+    monkeypatch.setattr("penstock.broker.node.bad_hosts.BadHosts.is_failing", lambda *_: True)
+    with broker.connect() as pool:
+        pool._run(report_pool(PoolInfo("n3", 7, "p", "ready", ("orders",), 2, 0, 0, 0, 0, "t", 0), wire.REVISION))
+        for path in "/", "/pools":
+            assert "n3 keeps failing jobs of orders" in words(page(web, path))
+
+
 def test_the_page_of_a_job_says_how_to_submit_it_again(web: TestClient, shop: penstock.Client) -> None:
     shop.submit("orders", {"name": "Bo's"}, task="bill", cores=4, memory="2GiB")
     text = unescape(page(web, f"/jobs/orders/{shop.describe('orders').next - 1}"))

@@ -58,24 +58,24 @@ class Rotten(Ash):
 
 
 class Caretaker(Asker):
-    """Drains and resumes hosts at random. In the end, it resumes one good host and leaves the others as they are."""
+    """Drains and resumes hosts at random. In the end, it resumes the good hosts."""
 
-    _due_ms, _is_resumed = 0, False
+    _due_ms = _resumed = 0
 
     def act(self, now_ms):
-        if self._is_resumed:
+        if self._resumed == 2:
             return LATER_MS
         if now_ms >= self._due_ms and not self.under_way:
             self._due_ms = now_ms + self.random.randrange(100, 1_500)
             if self.world.is_ending:
-                self.do("pool_resume", {"pool": HOSTS[0]}, self._note_resumed)
+                self.do("pool_resume", {"pool": HOSTS[self._resumed]}, self._note_resumed)
             else:
                 op = self.random.choice(("pool_drain", "pool_resume", "pool_resume"))
                 self.do(op, {"pool": self.random.choice(HOSTS)})
         return max(self._due_ms, now_ms + 100)
 
     def _note_resumed(self, asked):
-        self._is_resumed = asked.fate == DONE or asked.code in ("NotFound", "InvalidArgument")
+        self._resumed += asked.fate == DONE or asked.code in ("NotFound", "InvalidArgument")
 
 
 def judge(ledger):
