@@ -19,10 +19,10 @@ from ...common.text.endpoints import is_same_host
 from ...protocol.users.addresses import ADDRESS_FILE
 from ..common import output
 from ..common.exit_codes import NO_PRIMARY, OK, Refused
+from ..common.health import warn_of_risk
 from ..common.options import CommandGroup, Options, confirm
 from ..common.told import told
 from .daemon import config_option, data_option, of_existing_data
-from .status import warn_of_risk
 
 if TYPE_CHECKING:
     from ...client import Client

@@ -17,7 +17,6 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from importlib.util import find_spec
-from itertools import filterfalse
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -35,7 +34,8 @@ from ..common import output
 from ..common.exit_codes import FAILED, Refused
 from ..common.options import DEFAULT_ENDPOINT, DEMO_TASKS, TASKS_HELP, Command, Options
 from ..local.first_process import leave_process_one
-from ..local.node_folder import GENERATED, HOST_TOKEN, node_token
+from ..local.host_roles import as_member, check_service, install_service, is_pool_host, run_only_pool, serve_arguments
+from ..local.node_folder import GENERATED, node_token
 from ..local.processes import (
     allow_option,
     end_with_parent,
@@ -48,14 +48,11 @@ from ..local.processes import (
     ranks_option,
     reload_option,
     spawn,
-    stop,
 )
 
 if TYPE_CHECKING:
-    from ...compute.loading.task_module import Tasks
     from ...compute.pool.config import PoolConfig, PoolPlan
     from ..local.confinement import Confinement
-    from ..local.member_care import MemberCare
 
 log = logging.getLogger("penstock")
 
@@ -141,13 +138,13 @@ def serve(
     """
     end_with_parent(parent_pid)
     source, settings = configured(config, data, listen, advertise)
-    _check_service(settings, systemd, requires)
+    check_service(settings, systemd, requires)
     if pools or parent_pid is None or host or join:  # Otherwise, the parent is the supervisor and has done this.
-        settings, care = _as_member(source, settings, host, join)
-        if _is_pool_host(settings):
+        settings, care = as_member(source, settings, host, join)
+        if is_pool_host(settings):
             raise Refused(f"{settings.node.data} belongs to a host that runs only a pool", "use `penstock up`")
         if systemd:
-            return _install_service(source, settings, care)
+            return install_service(source, settings, care)
     if pools and settings.compute.pools:
         return _with_pools(source, settings, settings.compute.pools)
     return _run(source, settings)
@@ -227,27 +224,22 @@ def up(
     end_with_parent(parent_pid)
     fork_commands()
 
-    from ...client.jobs.commands import COMMANDS_QUEUE
-    from ...client.jobs.functions import FUNCTIONS_QUEUE
     from ...client.login.coming_daemon import starts_after
     from ...compute.pool.config import PoolConfig
     from ..local.supervisor import refuse_second
 
     source, settings = configured(config, data, listen, advertise)
-    _check_service(settings, systemd, requires)
+    check_service(settings, systemd, requires)
     # Check the setup first. Otherwise the supervisor would keep restarting a pool that cannot run.
     refuse_second(Path(settings.node.data), [tasks])
     with starts_after(settings.node.listen):
         wanted = PoolConfig((), queue, tasks, ranks, mpi=not no_mpi, memory=memory, gpus=gpus)
-        plan, lacking = _plan(replace(wanted, allow=allow, allow_commands=allow_commands))
-    settings, care = _as_member(source, settings, host, join, plan.tasks)
-    # With --allow or --allow-commands the pool still serves the demo queue, but the user did not ask for the demo, so
-    # the startup message omits it.
-    usual = [FUNCTIONS_QUEUE] * bool(allow) + [COMMANDS_QUEUE] * allow_commands
-    shown = usual if tasks == DEMO_TASKS and not queue else []
+        plan, lacking = _plan(wanted := replace(wanted, allow=allow, allow_commands=allow_commands))
+    settings, care = as_member(source, settings, host, join, plan.tasks)
+    shown = _queues_without_demo(wanted)
     confined = _confinement(source, settings, plan, join) if allow else None
     if systemd:
-        return _install_service(source, settings, care)
+        return install_service(source, settings, care)
     if confined is not None and not queue:
         # The jobs of this pool can edit its code, so an edit must not extend its token to further queues.
         queue = tuple(plan.tasks)
@@ -257,8 +249,8 @@ def up(
     pool = replace(pool, mpi="auto" if plan.config.mpi else "none")
     is_default = click.get_current_context().get_parameter_source("ranks") is ParameterSource.DEFAULT
     notes = ([] if shown else lacking) + (_unused_cores(ranks) if is_default else [])
-    if _is_pool_host(settings):
-        return _run_only_pool(options, settings, plan, pool, "+".join(shown), _flags(for_pool), confined, notes)
+    if is_pool_host(settings):
+        return run_only_pool(options, settings, plan, pool, "+".join(shown), _flags(for_pool), confined, notes)
 
     def ready(endpoint: str, queues: Sequence[str]) -> None:
         if care is not None:
@@ -273,96 +265,23 @@ def up(
     return _with_pools(source, settings, (pool,), ready, "+".join(shown), _flags(for_pool), confined)
 
 
-def _as_member(
-    source: str | None, settings: Config, host: str | None, join: str | None, tasks: Mapping[str, Tasks] | None = None
-) -> tuple[Config, MemberCare | None]:
-    """Carry out --host and --join. If this start or an earlier one had them, also look after the node's login."""
-    is_asked, is_member = host is not None or join is not None, settings.cluster.is_generated
-    if not (is_asked or is_member):
-        return settings, None
-    from ...broker.storage.data_folder import DATA
-    from ..local.founding import announce, check_name
-    from ..local.joining import set_up
-    from ..local.member_care import MemberCare
-
-    before, settings = settings.cluster, set_up(source, settings, host, join, tasks) if is_asked else settings
-    if not settings.cluster.is_generated:
-        return settings, None
-    is_founding = join is None and settings.cluster != before
-    if is_member and not (settings.cluster.join or Path(settings.node.data, DATA).exists()):  # Only its key is left.
-        check_name(own := settings.cluster.peers[0].address)
-        announce(settings, own)
-        is_founding = True
-    return settings, MemberCare(settings, key_path(settings, source), is_founding)
-
-
-def _is_pool_host(settings: Config) -> bool:
-    return not settings.cluster.peers and Path(settings.node.data, HOST_TOKEN).exists()
-
-
-def _run_only_pool(
-    options: Options, settings: Config, plan: PoolPlan, pool: Pool, name: str, flags: Sequence[str],
-    confined: Confinement | None, notes: Sequence[str],
-) -> int:  # fmt: skip
-    from ...broker.storage.data_folder import FolderLock
-    from ..local.pool_host import TokenKeeper
-    from ..local.supervisor import supervise_pool
-
-    def ready(queues: Sequence[str]) -> None:
-        about = f"This host is no node of its cluster, and its pool runs the jobs of {', '.join(queues)}."
-        login = "Other commands need a login here: `penstock login ADDRESS`, from `penstock address` on a node."
-        output.note("\n".join([about, login, *notes, "Ctrl-C stops it."]))
-        if options.json:
-            output.print_json({"endpoint": None, "queues": queues, "data": settings.node.data})
-
-    log_to_stderr(settings.node.log_level)
-    with FolderLock(data := Path(settings.node.data)):
-        return supervise_pool(pool, name, flags, confined, TokenKeeper(data, plan.tasks, confined).refresh, ready)
-
-
-def _check_service(settings: Config, is_installing: bool, required: Sequence[str]) -> None:
-    """Check that a service can be installed, or that a service which is starting still has its data."""
-    for path in filterfalse(os.path.exists, required):
-        hint = "mount its disk. If the data is lost, run the command with --systemd again, and with --join in a cluster"
-        raise Refused(f"{path} is missing, and a service does not start with other data", hint)
-    if is_installing:
-        system.require_linux("--systemd")
-        from ...broker.storage.data_folder import FolderLock, StartError
-        from ..local.user_service import enable_lingering, name_unit
-
-        try:
-            FolderLock(data := Path(settings.node.data)).close()
-        except StartError as error:
-            hint = f"{error.hint}. To stop its service, run `systemctl --user stop {name_unit(data)}`"
-            raise Refused(error.message, hint) from error
-        enable_lingering()
-
-
-def _install_service(source: str | None, settings: Config, care: MemberCare | None) -> int:
-    """Install the command as a service. A new cluster first runs here, because a service never invites other hosts."""
-    from ...broker.storage.data_folder import DATA
-    from ..local.user_service import install
-
-    if care is not None and care.is_founding:
-        daemon = spawn(_serve_arguments(source, settings))
-        try:
-            while not care.has_greeted.wait(0.1):
-                if daemon.poll() is not None:
-                    return FAILED  # The broker has already printed the reason.
-        finally:
-            stop(daemon)
-    data = Path(settings.node.data)
-    install(
-        data, source, [path for name in (CLUSTER_FILE, DATA, HOST_TOKEN) if (path := data / name).exists()] or [data]
-    )
-    return 0
-
-
 def _is_joining(settings: Config) -> bool:
     """Return whether this node has been added with --join, but its broker has never run."""
     from ...broker.storage.data_folder import DATA
 
     return settings.cluster.is_generated and settings.cluster.join and not Path(settings.node.data, DATA).exists()
+
+
+def _queues_without_demo(config: PoolConfig) -> list[str]:
+    """Return the queues of --allow and --allow-commands, if the pool's other queue is only that of the demo.
+
+    The user did not ask for the demo, so the startup message omits it.
+    """
+    from ...client.jobs.commands import COMMANDS_QUEUE
+    from ...client.jobs.functions import FUNCTIONS_QUEUE
+
+    usual = [FUNCTIONS_QUEUE] * bool(config.allow) + [COMMANDS_QUEUE] * config.allow_commands
+    return usual if config.tasks == DEMO_TASKS and not config.queue else []
 
 
 def _unused_cores(ranks: int) -> list[str]:
@@ -510,7 +429,7 @@ def _confinement(source: str | None, settings: Config, plan: PoolPlan, join: str
     from ..local.confinement import Confinement
 
     data = Path(settings.node.data)
-    if not settings.has_users and not (data / ADDRESS_FILE).exists() and not _is_pool_host(settings):
+    if not settings.has_users and not (data / ADDRESS_FILE).exists() and not is_pool_host(settings):
         return None
     return Confinement(data, key_path(settings, source), plan.tasks, source, join)
 
@@ -527,7 +446,7 @@ def _with_pools(
     from ..local.private_daemon import DaemonEnded
     from ..local.supervisor import supervise
 
-    arguments = _serve_arguments(source, settings)
+    arguments = serve_arguments(source, settings)
     others = [peer.client for peer in settings.cluster.peers if peer.id != settings.node.id]
     log_to_stderr(settings.node.log_level)
     key_file = key_path(settings, source)
@@ -541,14 +460,6 @@ def _with_pools(
         if ended.exit_code < 0 or click.get_current_context().obj.json:
             raise
         return FAILED  # The broker has already printed the reason.
-
-
-def _serve_arguments(source: str | None, settings: Config) -> list[str]:
-    """Return the arguments of `penstock` that start only the broker."""
-    arguments = ["serve", "--no-pools", "--data", settings.node.data]
-    arguments += ["--config", source] if source else []
-    arguments += [part for endpoint in settings.node.listen for part in ("--listen", endpoint)]
-    return arguments + (["--advertise", settings.node.advertise] if settings.node.advertise else [])
 
 
 def _start_console(source: str | None, settings: Config, endpoint: str, is_service: bool) -> None:

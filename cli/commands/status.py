@@ -17,7 +17,6 @@ from ..common.options import Command, Options
 
 if TYPE_CHECKING:
     from ...client import Client
-    from ...client.types.cluster_info import ClusterInfo
 
 
 @click.command(cls=Command)
@@ -32,6 +31,7 @@ def status(options: Options, is_all: bool) -> None:
     primary's address, if known.
     """
     from ...client.types.histogram import Histogram  # Imported late to keep startup fast.
+    from ..common.health import warn_of_risk
 
     with options.connect(read_only=True) as client:
         found, cluster = client.status(), client.cluster()
@@ -71,14 +71,6 @@ def _pools_text(client: Client) -> str:
     busy, ranks = sum(pool.busy for pool in pools), sum(pool.ranks for pool in pools)
     queues = sorted({queue for pool in pools for queue in pool.queues})
     return f"{len(pools)}, with {busy} of {ranks} ranks busy, for {', '.join(queues)}"
-
-
-def warn_of_risk(cluster: ClusterInfo) -> None:
-    """Print a warning if losing one more node would stop the cluster."""
-    from ...client.alerts import risk_of  # Imported late to keep startup fast.
-
-    if risk := risk_of(cluster):
-        output.note(f"The cluster is at risk: {risk}")
 
 
 @click.command(cls=Command)

@@ -72,6 +72,12 @@ def attention(options: Options, cluster: ClusterInfo) -> list[str]:
         return [*map(_line, _alerts(client))]
 
 
+def warn_of_risk(cluster: ClusterInfo) -> None:
+    """Print a warning if losing one more node would stop the cluster."""
+    if risk := alerts.risk_of(cluster):
+        output.note(f"The cluster is at risk: {risk}")
+
+
 def _line(alert: alerts.Alert) -> str:
     return f"{alert.name}: {alert.text} ({alert.command})"
 
