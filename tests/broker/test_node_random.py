@@ -36,7 +36,7 @@ WEIGHTS = {
     "job_retry_dead": 5, "move": 6, "job_progress": 9, "job_log": 9, "job_forget": 3, "call": 4, "job_info": 2,
     "job_explain": 2, "transact": 14, "hold": 3, "rows_get": 2, "rows_scan": 3, "rows_changes": 4, "answered": 1,
     "job_save": 3, "trim": 2, "tasks_declare": 2, "job_rerun": 10, "job_notify": 2, "queue_notify": 2, "pool_report": 3,
-    "job_start": 6, "job_keep": 4, "reclaim": 3, "value_put": 2, "value_release": 1,
+    "job_start": 6, "job_keep": 4, "reclaim": 3, "value_put": 2, "value_release": 1, "pool_drain": 1, "pool_resume": 3,
 }  # fmt: skip
 JOB_VERBS = ("job_rerun", "job_cancel", "job_retry", "job_forget", "job_info", "job_explain")
 
@@ -114,9 +114,11 @@ class Crowd:
             return {"queue": queue, "id": id, "size": 2, "start": dice.randrange(2)} if "put" in verb else {"ids": [id]}
         if verb == "job_keep":
             return {"queue": queue, "jobs": [[dice.randint(0, 5), dice.randint(1, 6)] for _ in range(2)]}
+        if verb in ("pool_drain", "pool_resume"):
+            return {"pool": dice.choice(["n1", "n1", "lab", "n2"])}
         if verb == "pool_report":
             counts = dict.fromkeys(("busy", "in_hand", "done", "failed", "started_ms"), 0)
-            pool = {"host": "n1", "pid": 7, "name": "lab", "tasks": "study", "ranks": dice.randint(1, 2)}
+            pool = {"host": dice.choice(["n1", "n1", "n2"]), "pid": 7, "name": "lab", "tasks": "study", "ranks": dice.randint(1, 2)}
             return {"queues": [queue], "phase": dice.choice(["running", "running", "stopped"]), **pool, **counts}
         if verb == "tasks_declare":
             return {"queue": queue, "tasks": [["", dice.choice([{}, {"priority": 3}, {"max_failures": 1}])]]}

@@ -527,7 +527,7 @@ def test_a_new_node_learns_from_any_member_who_the_others_are(own_cluster: Priva
     own_cluster.nodes[removed].stop()
     assert "spare\t0" in risky.stdout
     assert "one more loss stops it: only nodes" in risky.stderr
-    assert "node 4 would get one, but the primary does not reach it" in risky.stderr
+    assert "node 4 (127.0.0.1) would get one, but the primary does not reach it" in risky.stderr
     with PrivateDaemon("[[cluster.peer]]\n".join([first, *partial]), node.folder, node.listen):
         wait_until(lambda: role_of(status(shell), 4) == "replica", "the new node votes")
         assert status(shell)["spare"] == 1
