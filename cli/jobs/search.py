@@ -147,10 +147,13 @@ def list_jobs(
     with options.reading() as client:
         wanted["arguments"] = options.json
         most = limit + 1 if sort is None else OFFSET_MAX  # Fetch one extra job to find out whether there are more.
-        if queue is None:
-            rows = _rows_of_all(client, oldest, most, wanted)
-        else:
-            rows = _rows(client, queue, oldest, most, wanted, most)
+
+        def find(count: int, filters: dict[str, Any]) -> Iterator[JobRow]:
+            if queue is None:
+                return _rows_of_all(client, oldest, count, filters)
+            return _rows(client, queue, oldest, count, filters, count)
+
+        rows = find(most, wanted)
         if sort is not None:
             rows = _worst(rows, sort, limit + 1)
 
@@ -162,6 +165,8 @@ def list_jobs(
                     yield _fields(row) if options.json else _cells(row, sort is not None)
 
         output.rows(counted(), COLUMNS if sort is None else SORTED_COLUMNS, options.json, spare=SPARE)
+        if not found and wanted["status"] == JobStatus.FAILED and any(find(1, wanted | {"status": JobStatus.DEAD})):
+            output.note("no job is waiting for a retry, but some have failed for good: list them with --status dead")
     if found > limit:
         output.note(f"there are more jobs than these {limit}: list them with --limit, such as --limit {10 * limit}")
 

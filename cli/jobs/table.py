@@ -68,8 +68,10 @@ def _rows(jobs: JobArray, target: str, counts: Counter[str]) -> Iterator[tuple[d
         raise NotFound(f"the results of all these jobs have expired, so {target} stays as it is", hint)
     if counts[RETRIED]:
         note_retried(counts[RETRIED])
-    for warning in filter(None, (table.missing, table.warning)):
+    for warning in filter(None, (table.missing, table.warning, table.cells.warning)):
         output.note(f"warning: {warning}")
+    if table.cells.note:
+        output.note(table.cells.note)
 
 
 def _write(target: str, write: Callable[[BinaryIO], None], counts: Counter[str]) -> int:

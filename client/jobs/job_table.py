@@ -13,15 +13,14 @@ from ...protocol.headers import CALL, PICKLED
 from ...protocol.job_status import JobStatus
 from ...protocol.limits import ITEMS_MAX
 from ..connection.steps import Deadline, Steps
-from ..types.calls import SCALARS
-from ..types.job_details import JobDetails, JobRun, host_of
+from ..types.job_details import JobRun, host_of
 from ..types.job_ids import Span
 from ..types.job_search import JobRow
-from ..types.pickle_literals import literal_of
 from .array_reading import ArrayReading, InOrder, ranges_of
 from .decoders import Decoders, rows_between
 from .keeping import missing_results
 from .outcomes import NOT_KEPT, JobOutcome
+from .result_cells import ResultCells
 
 FIRST_COLUMNS: Final = ("id", "status", "error", "seconds", "host")
 APPENDED: Final = "call"  # The key of a row that has the columns of an executor's call, which follow all other columns.
@@ -52,6 +51,7 @@ class JobTable:
         self._ended: set[int] | None = None  # the offsets of the jobs that have a stored outcome
         self._reading: InOrder | None = None
         self._outcomes: deque[JobOutcome] = deque()
+        self.cells = ResultCells()
 
     @property
     def over(self) -> bool:
@@ -95,8 +95,10 @@ class JobTable:
                 outcome = self._outcomes.popleft()
                 outcome._unpack = partial(decoders.result, offset) if decoders else None
             rows.append(_row(f"{self._queue}/{offset}", known.get(offset), outcome))
-            if offset in known and known[offset].call:
-                rows[-1][APPENDED] = _columns_of_call(known[offset], rows[-1]["result"])
+            if (job := known.get(offset)) and (
+                more := _columns_of_call(job) | self.cells.read(job, rows[-1]["result"])
+            ):
+                rows[-1][APPENDED] = more
             if decoders and offset in known:
                 rows[-1]["arguments"] = decoders.arguments(offset, known[offset].arguments)
             if outcome is None or not outcome._has_result or offset not in known:
@@ -126,21 +128,13 @@ def _is_described_pickle(job: JobRow) -> bool:
     return job.call is not None and not job.call.endswith("(...)") and str(job.task).startswith((CALL, PICKLED))
 
 
-def _columns_of_call(job: JobRow, result: Any) -> dict[str, Any]:
-    columns: dict[str, Any] = {"job.function": str(job.call).partition("(")[0]}
+def _columns_of_call(job: JobRow) -> dict[str, Any]:
+    if not job.call:
+        return {}
+    columns: dict[str, Any] = {"job.function": job.call.partition("(")[0]}
     for name, value in (job.parameters or {}).items():
         columns[f"call.{name}" if name in _TAKEN or name.startswith(("job.", "result.")) else name] = value
-    return columns | {f"result.{key}": it for key, it in plain_result(job, result).items() if it is not ...}
-
-
-def plain_result(job: JobRow | JobDetails, result: Any) -> dict[Any, Any]:
-    """Return the items of a call's pickled result, or its only "value". An ellipsis stands for any object."""
-    flags = job.arguments if isinstance(job.arguments, dict) else {"pickled_results": True}
-    is_pickle = type(result) is bytes and flags.get("pickled_results") and str(job.task).startswith((CALL, PICKLED))
-    if not is_pickle or flags.get("block") or result[:1] != b"\x80" or (found := literal_of(result)) is None:
-        return {}
-    parts = found if type(found) is dict else dict(enumerate(found)) if type(found) is tuple else {"value": found}
-    return {key: it if type(it) in SCALARS else ... for key, it in parts.items()}
+    return columns
 
 
 def _columns_of_run(run: JobRun) -> dict[str, Any]:

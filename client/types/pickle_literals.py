@@ -23,11 +23,14 @@ class _Object:
         self.parts, self.state = parts, None
 
 
-def literal_of(data: bytes) -> Any:
-    """Return the pickled value, with a placeholder for each object in it. Return None for a long or invalid pickle."""
+def literal_of(data: bytes, opcodes_max: int | None = OPCODES_MAX) -> Any:
+    """Return the pickled value, with a placeholder for each object in it, or an ellipsis if that is not possible.
+
+    The time is proportional to the number of opcodes that are read. `None` means that there is no limit.
+    """
     stack, memo, marks = list[Any](), list[Any](), list[int]()
     try:
-        for opcode, argument, _ in islice(genops(data), OPCODES_MAX):
+        for opcode, argument, _ in islice(genops(data), opcodes_max):
             name, before = opcode.name, opcode.stack_before
             start = marks.pop() - before.index(markobject) if markobject in before else len(stack) - len(before)
             taken, stack[start:] = stack[start:], []
@@ -43,8 +46,8 @@ def literal_of(data: bytes) -> Any:
             elif opcode.stack_after:
                 stack.append(argument if name in _LITERALS else _combined(name, taken))
     except (ValueError, LookupError, TypeError, AttributeError, struct.error):
-        return None
-    return None
+        return ...
+    return ...
 
 
 def _combined(name: str, taken: list[Any]) -> Any:
@@ -56,7 +59,11 @@ def _combined(name: str, taken: list[Any]) -> Any:
         case "EMPTY_DICT", _:
             return {}
         case "SETITEM" | "SETITEMS", [dict(target), *items]:
-            target.update(pair for pair in zip(items[::2], items[1::2], strict=True) if type(pair[0]) is str)
+            for key, value in zip(items[::2], items[1::2], strict=True):
+                if isinstance(key, str | int | float):
+                    target[key] = value
+                else:
+                    target["(other keys)"] = ...
             return target
         case "BUILD", [target, state]:
             target.state = state

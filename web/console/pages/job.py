@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 from starlette.datastructures import FormData
 
-from ....client.jobs.job_table import plain_result
+from ....client.jobs.result_cells import plain_result
 from ....client.types.job_details import JobDetails, masked
 from ....common.errors import InvalidArgument, NotFound, PenstockError, PermissionDenied
 from ....common.suggestions import as_typed

@@ -176,8 +176,8 @@ async def save(request: Request) -> Response:
 
     name = id.replace("/", "-")[:NAME_MAX]
     headers = {"Content-Disposition": f'attachment; filename="{name}.csv"'}
-    if table.missing:
-        headers["Penstock-Warning"] = table.missing
+    if warning := "; ".join(filter(None, (table.missing, table.cells.warning))):
+        headers["Penstock-Warning"] = warning.encode("unicode_escape").decode()  # It names the keys of results.
     return StreamingResponse(text(), media_type="text/csv", headers=headers)
 
 

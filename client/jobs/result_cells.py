@@ -1,0 +1,76 @@
+"""Takes the cells of a table from the pickled results of an executor's calls, and reports what it has to leave out."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Set
+from typing import Any, Final
+
+from ...protocol.headers import CALL, PICKLED
+from ..types.calls import SCALARS
+from ..types.job_details import JobDetails
+from ..types.job_search import JobRow
+from ..types.pickle_literals import OPCODES_MAX, literal_of
+
+COLUMNS_MAX: Final = 2_000  # A result with more items gives no cells.
+NAMED_MAX: Final = 5
+ADVICE: Final = (
+    "Pickles are not loaded, so only a number or a string becomes a cell, alone or in a plain dictionary or tuple. "
+    "Read the others with the executor's futures; the script of a study gets them again without running the calls"
+)
+
+
+def plain_result(job: JobRow | JobDetails, result: Any, opcodes_max: int | None = OPCODES_MAX) -> dict[Any, Any]:
+    """Return the items of a call's pickled result, or its only "value". An ellipsis stands for any object."""
+    flags = job.arguments if isinstance(job.arguments, dict) else {"pickled_results": True}
+    is_pickle = type(result) is bytes and flags.get("pickled_results") and str(job.task).startswith((CALL, PICKLED))
+    if not is_pickle or result[:1] != b"\x80":
+        return {}
+    found: Any = ... if flags.get("block") else literal_of(result, opcodes_max)
+    if found is None:
+        return {}
+    if type(found) not in (dict, tuple) or len(found) > COLUMNS_MAX:
+        found = {"value": found}
+    items = found.items() if type(found) is dict else enumerate(found)
+    return {key: it if type(it) in SCALARS else ... for key, it in items}
+
+
+class ResultCells:
+    """The columns `result.NAME` of one table."""
+
+    def __init__(self) -> None:
+        self._filled: set[str] = set()  # The columns that have a cell in at least one row.
+        # The number of rows, by whether they have any cell, and by the columns for which they have an object instead.
+        self._lacking: Counter[tuple[bool, frozenset[str]]] = Counter()
+
+    def read(self, job: JobRow, result: Any) -> dict[str, Any]:
+        """Return the cells of the next row."""
+        items = {f"result.{key}": it for key, it in plain_result(job, result, None).items()}
+        cells = {column: it for column, it in items.items() if it is not ...}
+        self._filled.update(cells)
+        if len(cells) < len(items):
+            self._lacking[bool(cells), frozenset(items.keys() - cells.keys())] += 1
+        return cells
+
+    @property
+    def warning(self) -> str:
+        """A warning if some rows have no cell at all, or none in a column that other rows fill. Else it is empty."""
+        rows, holes = 0, set[str]()
+        for (has_cells, columns), count in self._lacking.items():
+            if not has_cells or columns & self._filled:
+                rows += count
+                holes |= columns & self._filled if has_cells else self._filled
+        if not rows:
+            return ""
+        return f"{rows:,} of the finished rows gave no cell for {_name(holes) or 'their result'}. {ADVICE}"
+
+    @property
+    def note(self) -> str:
+        """A note if some parts of the results are objects in all rows, and so have no column. Else it is empty."""
+        absent = {column for has_cells, columns in self._lacking if has_cells for column in columns} - self._filled
+        return f"there is no column for {_name(absent)}. {ADVICE}" if absent else ""
+
+
+def _name(columns: Set[str]) -> str:
+    more = f" and {len(columns) - NAMED_MAX:,} more" if len(columns) > NAMED_MAX else ""
+    return ", ".join(sorted(columns)[:NAMED_MAX]) + more

@@ -1,0 +1,79 @@
+"""The CSV file of a study has every number that needs no unpickling, and the command says what it leaves out."""
+
+import csv
+import io
+import pickle
+from collections import OrderedDict
+from types import SimpleNamespace
+
+import numpy
+import pytest
+from kit.desk import desk, shared_daemon  # noqa: F401
+
+from penstock.client.jobs.result_cells import COLUMNS_MAX, ResultCells
+from penstock.protocol.headers import CALL
+
+JOB = SimpleNamespace(task=CALL, arguments=None)
+
+
+def read_table(*results):
+    cells = ResultCells()
+    return [cells.read(JOB, pickle.dumps(result, 5)) for result in results], cells
+
+
+@pytest.mark.parametrize("length", [0, 245, 5_000])
+def test_a_long_neighbour_hides_no_number(length):
+    history = [numpy.float64(step) for step in range(length)]
+    rows, cells = read_table({"first": 1, "history": history, "last": numpy.float64(0.25)}, (history, 3))
+    assert rows == [{"result.first": 1, "result.last": 0.25}, {"result.1": 3}]
+    assert not cells.warning
+    assert "no column for result.0, result.history." in cells.note
+
+
+def test_plain_results_cause_no_message():
+    rows, cells = read_table({"a": 1, 10: 0.5}, {"a": None}, {}, None, 7, ())
+    assert rows == [{"result.a": 1, "result.10": 0.5}, {"result.a": None}, {}, {}, {"result.value": 7}, {}]
+    assert (cells.warning, cells.note) == ("", "")
+
+
+@pytest.mark.parametrize(
+    "result",
+    [
+        {"error": numpy.array(0.5), "steps": 2},
+        {"error": 1j, "steps": 2},
+        {("error", 1): 0.5},
+        OrderedDict(error=0.5),
+        SimpleNamespace(error=0.5),
+        [0.5],
+        (0.5,) * (COLUMNS_MAX + 1),
+    ],
+)
+def test_rows_that_give_no_cell_are_counted(result):
+    _, cells = read_table(result, {"error": 0.5, "steps": 1}, result)
+    assert cells.warning.startswith("2 of the finished rows gave no cell for result.error")
+
+
+def test_a_table_without_any_cell_has_a_warning():
+    assert read_table([1], [2])[1].warning.startswith("2 of the finished rows gave no cell for their result.")
+
+
+@pytest.mark.slow
+def test_the_commands_lead_to_every_number_and_every_failure_of_a_study(desk):
+    desk.python("""
+        import numpy, penstock
+
+        def solve(steps):
+            history = [numpy.float64(1) / (step + 1) for step in range(steps)]
+            return {"residual": 1j if steps == 1 else history[-1], "history": history}
+
+        with penstock.Executor.local("study", max_workers=1) as executor:
+            for steps in 100, 400, 1, 0:
+                executor.submit(solve, steps).exception()
+    """)
+    saved = desk.penstock("look", "study", "--", "job", "result", "functions/0-3", "--csv", "-")
+    assert [row["result.residual"] for row in csv.DictReader(io.StringIO(saved.stdout))] == ["0.01", "0.0025", "", ""]
+    assert "warning: 1 of the finished rows gave no cell for result.residual." in saved.stderr
+    assert "there is no column for result.history." in saved.stderr
+    for words, has_hint in (["functions"], True), ([], True), (["--task", "other"], False):
+        listed = desk.penstock("look", "study", "--", "job", "list", "--status", "failed", *words)
+        assert ("--status dead" in listed.stderr) == has_hint
