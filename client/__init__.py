@@ -12,6 +12,8 @@ from ..common.lazy_names import lazy_names as _lazy_names
 if _typing.TYPE_CHECKING:
     from .async_client import AsyncClient as AsyncClient
     from .client import Client as Client
+    from .earlier_exports import Executor as Executor
+    from .earlier_exports import JobFuture as JobFuture
     from .factory import connect as connect
     from .factory import connect_async as connect_async
     from .jobs.async_jobs import AsyncJob as AsyncJob

@@ -12,10 +12,13 @@ from itertools import count
 from os import PathLike
 from typing import TYPE_CHECKING, Any, Unpack
 
+import penstock
+
 from ..common.errors import PenstockError
 from ..common.units import Duration, Moment
 from ..protocol.job_needs import Room
 from ..protocol.queue_options import pack_options
+from . import types
 from .base_client import BaseClient
 from .connection import operations
 from .connection.base_connection import Consistency
@@ -60,14 +63,7 @@ from .types.queues import (
 from .users import Users
 
 if TYPE_CHECKING:
-    from ..protocol.users.audit import Report
     from .audit import AuditReading
-    from .tables.fold import FoldTransaction
-    from .types.audit import AuditRecord
-    from .types.cluster_info import ClusterInfo, SnapshotInfo
-    from .types.demand import KindDemand
-    from .types.job_search import JobFilter, JobPage, JobTraits
-    from .types.users import Identity
 
 
 class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray, Schedules, Watch, Users], Closing):
@@ -410,7 +406,7 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
 
     # -- the cluster -----------------------------------------------------------------------------------------------
 
-    def cluster(self) -> ClusterInfo:
+    def cluster(self) -> types.ClusterInfo:
         """Return the nodes of a replicated broker as the primary sees them.
 
         A `read_only` client gets the view of the node that it is connected to.
@@ -457,7 +453,7 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
         """
         return self._run(operations.transfer(to))
 
-    def snapshot_node(self) -> SnapshotInfo:
+    def snapshot_node(self) -> types.SnapshotInfo:
         """Make the connected node write its state to disk (a checkpoint), and delete the log entries before it.
 
         The call returns when the checkpoint is on disk. Nodes do this automatically; call it to free disk space at
@@ -670,7 +666,7 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
         self,
         topic: str,
         group: str,
-        function: Callable[[FoldTransaction, Message], object],
+        function: Callable[[penstock.FoldTransaction, Message], object],
         *,
         start: Start = "earliest",
         wait: Duration | None = None,
@@ -910,8 +906,8 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
         after: int | None = None,
         arguments: bool = False,
         consistency: Consistency = "primary",
-        **wanted: Unpack[JobFilter],
-    ) -> JobPage:
+        **wanted: Unpack[types.JobFilter],
+    ) -> types.JobPage:
         """Return one page of a queue's jobs, with their times, submitters, errors and progress.
 
         One request examines a limited number of jobs. A page can therefore be short, or even empty, although more jobs
@@ -940,7 +936,7 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
         after: int | None = None,
         *,
         consistency: Consistency = "primary",
-        **wanted: Unpack[JobTraits],
+        **wanted: Unpack[types.JobTraits],
     ) -> JobArray:
         """Return all matching jobs of a queue as a `JobArray`, so that you can retry, cancel or wait for them.
 
@@ -970,7 +966,7 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
         """
         return self._run(operations.count_jobs(queue), consistency)
 
-    def demand(self, *queues: str, consistency: Consistency = "primary") -> list[KindDemand]:
+    def demand(self, *queues: str, consistency: Consistency = "primary") -> list[types.KindDemand]:
         """Return how many jobs of these queues are ready or leased, grouped by task and by resource needs.
 
         The request is cheap even with a million jobs, so an autoscaler can repeat it every few seconds.
@@ -1079,7 +1075,7 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
 
     # -- the user --------------------------------------------------------------------------------------------------
 
-    def whoami(self) -> Identity:
+    def whoami(self) -> types.Identity:
         """Return the user as whom this client is connected, with that user's roles and rights."""
         return self._run(operations.whoami())
 
@@ -1091,7 +1087,7 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
         since: Moment | None = None,
         limit: int | None = None,
         key: str | None = None,
-    ) -> Iterator[AuditRecord]:
+    ) -> Iterator[types.AuditRecord]:
         """Iterate over the audit log, oldest record first. Only admins may read it.
 
         The log records changes to users, queues and nodes, and refused requests.
@@ -1111,11 +1107,11 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
 
         return self._audited(AuditReading(user, ops, since, limit, key))
 
-    def _audited(self, reading: AuditReading) -> Iterator[AuditRecord]:
+    def _audited(self, reading: AuditReading) -> Iterator[types.AuditRecord]:
         while not reading.over:
             yield from self._run(reading.more())
 
-    def verify_audit(self, expected: Iterable[str] = ()) -> Report:
+    def verify_audit(self, expected: Iterable[str] = ()) -> types.Report:
         """Check that no record of the audit log was changed, removed or reordered. Only admins may do this.
 
         Args:

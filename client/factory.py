@@ -7,17 +7,15 @@ import socket
 import sys
 from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+import penstock
 
 from ..common.errors import InvalidArgument
 from ..common.units import Duration, duration_ms
 from ..protocol import wire
 from .connection.async_methods import Opening, like
 from .trace_choice import chosen_tracing
-
-if TYPE_CHECKING:
-    from .async_client import AsyncClient
-    from .client import Client
 
 SELECTOR_LOOP = "use a selector loop: asyncio.Runner(loop_factory=asyncio.SelectorEventLoop).run(main())"
 
@@ -32,7 +30,7 @@ def connect(
     read_only: bool = False,
     name: str | None = None,
     tracing: bool | None = None,
-) -> Client:
+) -> penstock.Client:
     """Connect to a broker, and return a client.
 
     `connect` returns a thread-safe `Client`. `connect_async` returns an `AsyncClient` for asyncio; await it, or use it
@@ -97,7 +95,7 @@ def connect_async(
     read_only: bool = False,
     name: str | None = None,
     tracing: bool | None = None,
-) -> Opening[AsyncClient]:
+) -> Opening[penstock.AsyncClient]:
     # Programs without an event loop do not import asyncio.
     import asyncio
 

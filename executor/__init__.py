@@ -14,3 +14,13 @@
 
 `capture/` pickles the calls, and `compute/calls/` runs them. Start reading at `executor.py`.
 """
+
+from typing import TYPE_CHECKING
+
+from ..common.lazy_names import lazy_names
+
+# An annotation of `Executor` names this class, and `typing.get_type_hints` must find it before it is imported.
+if TYPE_CHECKING:
+    from .stages import Stage as Stage
+else:
+    __getattr__, __dir__ = lazy_names(globals(), {".stages": "Stage"})

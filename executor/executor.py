@@ -17,6 +17,8 @@ from operator import index, length_hint
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack
 
+import penstock.executor
+
 from ..client.connection.steps import Deadline
 from ..client.jobs.functions import FUNCTIONS_QUEUE
 from ..client.jobs.inputs import Handle, contains
@@ -36,10 +38,10 @@ from .local.lifetime import take_over
 from .study import study_in
 
 if TYPE_CHECKING:
-    from ..client.client import Client
+    from ..client.client import Client as Client
     from ..client.code.program import Wishes
-    from .futures.futures import JobFuture
-    from .stages import Stage
+    from .futures.futures import JobFuture as JobFuture
+    from .stages import Stage as Stage
     from .submitter import Submitter
 else:  # Programs may import these classes from this module.
     __getattr__, __dir__ = lazy_names(
@@ -130,7 +132,7 @@ class Executor(futures.Executor):
 
     def __init__(
         self,
-        endpoint: str | Sequence[str] | Client | None = None,
+        endpoint: str | Sequence[str] | penstock.Client | None = None,
         *,
         queue: str = FUNCTIONS_QUEUE,
         pickled: bool = False,
@@ -342,7 +344,7 @@ class Executor(futures.Executor):
         """Dask reads this attribute to decide how many calls it submits at once."""
         return self.num_workers or os.cpu_count() or 1
 
-    def submit(self, fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> JobFuture:
+    def submit(self, fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> penstock.JobFuture:
         """Run `fn(*args, **kwargs)` in a pool, and return a future for its result. `fn` may also be a task.
 
         An argument may be a future, a job or a job array, also inside lists, tuples and dictionaries. The call then
@@ -361,7 +363,7 @@ class Executor(futures.Executor):
 
     def options(
         self, *, reuse: bool | Duration | None = None, version: str | None = None, **options: Unpack[JobOptions]
-    ) -> Stage:
+    ) -> penstock.executor.Stage:
         """Return this executor with other options for some calls, as in `executor.options(cores=2).submit(fit, data)`.
 
         The result has the methods `submit`, `map` and `starmap`, and uses this executor's workers. With `ranks=N`, a

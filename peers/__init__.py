@@ -3,6 +3,9 @@
 `commands.py` and `entry.py` define the entries of the log. `raft/` elects the primary and decides which entries are
 committed, and `transport/` connects the nodes.
 
+The `.pyi` files stand for modules that have moved to `common/` and `protocol/`. Their classes keep the old paths, so a
+client's traceback can show `penstock.peers.errors` (see `common/moved.py`).
+
 Start reading at `raft/core.py`.
 """
 

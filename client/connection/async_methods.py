@@ -31,7 +31,8 @@ class AsyncMethods:
     """The base class of the asyncio classes, in which `_run` returns a coroutine."""
 
     __slots__ = ()
-    _connection: AsyncConnection
+    if TYPE_CHECKING:  # `typing.get_type_hints` could not resolve this name.
+        _connection: AsyncConnection
 
     def _run(self, steps: Steps[T], consistency: Consistency = "primary") -> Coroutine[Any, Any, T]:
         connection = self._connection
@@ -42,7 +43,8 @@ class AsyncTiedMethods(AsyncMethods):
     """The asyncio version of `TiedMethods`."""
 
     __slots__ = ()
-    _ref: QueueRef
+    if TYPE_CHECKING:
+        _ref: QueueRef
 
     def _run(self, steps: Steps[T], consistency: Consistency = "primary") -> Coroutine[Any, Any, T]:
         return super()._run(self._ref.tie(steps), consistency)

@@ -7,16 +7,14 @@ import operator
 import re
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from ...common.errors import InvalidArgument, shown
 from ...common.warnings import warn_once
 from ...protocol.headers import OWN_TENANT
 from ...protocol.message_options import PROPERTIES
+from .. import types
 from ..types.headers import one_header
-
-if TYPE_CHECKING:
-    from uuid import UUID
 
 F = TypeVar("F", bound=Callable[["NewJob"], object])
 
@@ -33,7 +31,9 @@ class NewJob:
 
     __slots__ = ("headers", "queue", "task", "tenant")
 
-    def __init__(self, queue: str, task: str | None, headers: dict[str, Any], tenant: str | int | UUID | None) -> None:
+    def __init__(
+        self, queue: str, task: str | None, headers: dict[str, Any], tenant: str | int | types.UUID | None
+    ) -> None:
         self.queue, self.task, self.headers, self.tenant = queue, task, headers, tenant
 
 

@@ -21,6 +21,7 @@ from ...common.errors import Closed, InvalidArgument, NoQuorum, NotFound, Timeou
 from ...common.units import Duration
 from ...protocol.job_status import UNFINISHED, JobStatus
 from ...protocol.reuse import SAVED_TYPES
+from .. import types
 from ..connection import operations
 from ..connection.base_connection import BaseConnection, Consistency
 from ..connection.clock import monotonic
@@ -40,8 +41,6 @@ from .read_ahead import read_ahead_of
 if TYPE_CHECKING:
     # type checkers know this module, and Python 3.11's TypeVar does not support defaults
     from typing_extensions import TypeVar
-
-    from ..types.job_details import JobDetails
 
     T = TypeVar("T", default=Any)  # the type of the job's result
 else:
@@ -337,7 +336,7 @@ class Job(TiedMethods, BaseJob, Generic[T]):
         """
         return self._run(self._saved(name))
 
-    def describe(self) -> JobDetails:
+    def describe(self) -> types.JobDetails:
         """Return the details of the job, such as its times, submitter, history, progress, log and error.
 
         Raises `NotFound` if the job never existed.

@@ -7,14 +7,20 @@ from typing import TYPE_CHECKING
 
 from ...common.lazy_names import lazy_names
 
-# Defining a dataclass takes about a millisecond. Code that writes `types.NAME` pays for that only when it runs.
+# Defining a dataclass takes about a millisecond. Code that writes `types.NAME` pays for that only when it runs. In
+# an annotation, it also lets `typing.get_type_hints` find a name that is not imported yet.
 if TYPE_CHECKING:
+    from uuid import UUID as UUID
+
+    from ...protocol.users.audit import Report as Report
+    from .audit import AuditRecord as AuditRecord
     from .cluster_info import ClusterInfo as ClusterInfo
     from .cluster_info import SnapshotInfo as SnapshotInfo
     from .demand import KindDemand as KindDemand
     from .job_details import JobDetails as JobDetails
     from .job_search import JobFilter as JobFilter
     from .job_search import JobPage as JobPage
+    from .job_search import JobTraits as JobTraits
     from .job_search import filter_args as filter_args
     from .queues import GroupInfo as GroupInfo
     from .queues import Info as Info
@@ -27,10 +33,13 @@ else:
     __getattr__, __dir__ = lazy_names(
         globals(),
         {
+            "uuid": "UUID",
+            "...protocol.users.audit": "Report",
+            ".audit": "AuditRecord",
             ".cluster_info": "ClusterInfo SnapshotInfo",
             ".demand": "KindDemand",
             ".job_details": "JobDetails",
-            ".job_search": "JobFilter JobPage filter_args",
+            ".job_search": "JobFilter JobPage JobTraits filter_args",
             ".queues": "GroupInfo Info QueueInfo TableInfo TopicInfo info_from_body",
             ".users": "Identity",
         },

@@ -22,6 +22,8 @@ from threading import get_ident
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
+import penstock
+
 from ...client.types.job_ids import array_id
 from ...common.errors import Interrupted, InvalidArgument, JobCancelled
 from ...common.units import Duration
@@ -186,7 +188,7 @@ class CurrentJob:
         """
         return [outcome.result() for outcome in self.parent_outcomes(timeout, typed=typed)]
 
-    def parent_outcomes(self, timeout: Duration | None = 60, *, typed: bool = False) -> list[JobOutcome]:
+    def parent_outcomes(self, timeout: Duration | None = 60, *, typed: bool = False) -> list[penstock.JobOutcome]:
         """Fetch the outcomes of all parent jobs from the broker, and return them in the order of `parents`.
 
         Each outcome has a `status`, and a `value` or an `error`. Use this with `on_failure="release"`, where parents

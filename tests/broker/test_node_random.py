@@ -118,7 +118,13 @@ class Crowd:
             return {"pool": dice.choice(["n1", "n1", "lab", "n2"])}
         if verb == "pool_report":
             counts = dict.fromkeys(("busy", "in_hand", "done", "failed", "started_ms"), 0)
-            pool = {"host": dice.choice(["n1", "n1", "n2"]), "pid": 7, "name": "lab", "tasks": "study", "ranks": dice.randint(1, 2)}
+            pool = {
+                "host": dice.choice(["n1", "n1", "n2"]),
+                "pid": 7,
+                "name": "lab",
+                "tasks": "study",
+                "ranks": dice.randint(1, 2),
+            }
             return {"queues": [queue], "phase": dice.choice(["running", "running", "stopped"]), **pool, **counts}
         if verb == "tasks_declare":
             return {"queue": queue, "tasks": [["", dice.choice([{}, {"priority": 3}, {"max_failures": 1}])]]}
