@@ -200,7 +200,7 @@ docs: $(VENV)/.docs ## Build the manual as a web site in build/site. A broken li
 docs-options: $(PACKAGE) ## Generate the manual's page of options again, from the docstrings.
 	@$(BIN)/python -P docs/site/reference.py
 
-docs-pictures: $(EXTRAS) ## Take the pictures of the README again, from a real cluster.
+docs-pictures: $(EXTRAS) ## Take the pictures of the manual again, from a real cluster.
 	@PYTHONPATH=docs $(BIN)/python -P -m pictures
 
 release: $(EXTRAS) ## Build the packages in dist/, and try them in empty environments and on every supported Python.

@@ -52,7 +52,7 @@ LABELS = "penstock.labels"  # A packed dictionary of values that tables of resul
 STUDY = "penstock.study"
 # Marks a call of `Executor.local` whose function belongs to a task. The value says whether that is a batch task.
 AS_TASK = "penstock.as-task"
-STATE = "penstock.state"  # The place of the description of the submitter's module state. See `client/code/state`.
+STATE = "penstock.state"  # The place of the description of the submitter's module state. See `capture/state`.
 VALUES = "penstock.values"  # The ids of the large values that a worker fetches, with spaces. See `large_values.py`.
 # Set if the arguments refer to results of parents. It is true unless the submitter has also given `after`.
 FROM_PARENTS = "penstock.from-parents"

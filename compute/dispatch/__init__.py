@@ -8,6 +8,7 @@ All of this code runs in the supervisor process. It starts no processes and open
 | `intake.py` | selects the leased jobs that the pool can run |
 | `culprits.py` | lets a job retry alone if it has made a batch fail |
 | `chunks.py`, `concurrent_load.py` | choose which ranks get which jobs next |
+| `batch_sizes.py`, `batch_rules.py` | learn how many jobs a call of a batch task should get, and apply that size |
 | `wide_jobs.py`, `mpi_rules.py` | do the same for jobs that need several ranks |
 | `placement.py` | computes how many ranks a job occupies |
 | `waiting_jobs.py`, `rank_load.py`, `job_times.py` | track the waiting and running jobs, and how long jobs take |
@@ -15,6 +16,7 @@ All of this code runs in the supervisor process. It starts no processes and open
 | `mpi_calls.py`, `mpi_batches.py`, `collective_jobs.py` | run jobs on MPI ranks |
 | `pool_jobs.py`, `in_flight.py` | track the jobs that the pool holds |
 | `settlement.py`, `job_spans.py` | report the outcomes of jobs |
+| `putting_back.py` | decides when a job that returns without a failure may run again |
 | `leasing.py` | decides how many jobs to lease, from which queue, and for which tasks |
 | `job_source.py`, `processes.py` | define the dispatcher's interfaces to the queue and the processes |
 

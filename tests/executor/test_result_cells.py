@@ -8,7 +8,6 @@ from types import SimpleNamespace
 
 import numpy
 import pytest
-from kit.desk import desk, shared_daemon  # noqa: F401
 
 from penstock.client.jobs.result_cells import COLUMNS_MAX, ResultCells
 from penstock.protocol.headers import CALL
