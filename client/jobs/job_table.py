@@ -13,6 +13,7 @@ from ...protocol.headers import CALL, PICKLED
 from ...protocol.job_status import JobStatus
 from ...protocol.limits import ITEMS_MAX
 from ..connection.steps import Deadline, Steps
+from ..types.calls import format_call
 from ..types.job_details import JobRun, host_of
 from ..types.job_ids import Span
 from ..types.job_search import JobRow
@@ -95,10 +96,8 @@ class JobTable:
                 outcome = self._outcomes.popleft()
                 outcome._unpack = partial(decoders.result, offset) if decoders else None
             rows.append(_row(f"{self._queue}/{offset}", known.get(offset), outcome))
-            if (job := known.get(offset)) and (
-                more := _columns_of_call(job) | self.cells.read(job, rows[-1]["result"])
-            ):
-                rows[-1][APPENDED] = more
+            if job := known.get(offset):
+                rows[-1][APPENDED] = _columns_of_call(job, self.cells.read(job, rows[-1]["result"]))
             if decoders and offset in known:
                 rows[-1]["arguments"] = decoders.arguments(offset, known[offset].arguments)
             if outcome is None or not outcome._has_result or offset not in known:
@@ -128,12 +127,16 @@ def _is_described_pickle(job: JobRow) -> bool:
     return job.call is not None and not job.call.endswith("(...)") and str(job.task).startswith((CALL, PICKLED))
 
 
-def _columns_of_call(job: JobRow) -> dict[str, Any]:
+def _columns_of_call(job: JobRow, of_result: dict[str, Any]) -> dict[str, Any]:
     if not job.call:
-        return {}
-    columns: dict[str, Any] = {"job.function": job.call.partition("(")[0]}
-    for name, value in (job.parameters or {}).items():
+        return of_result
+    function, parameters = job.call.partition("(")[0], job.parameters or {}
+    columns: dict[str, Any] = {"job.function": function}
+    for name, value in parameters.items():
         columns[f"call.{name}" if name in _TAKEN or name.startswith(("job.", "result.")) else name] = value
+    columns |= of_result
+    if job.call != format_call(function, parameters):  # A parameter such as a list has no column of its own.
+        columns["job.call"] = job.call
     return columns
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Set
+from collections.abc import Iterable, Set
 from typing import Any, Final
 
 from ...protocol.headers import CALL, PICKLED
@@ -13,10 +13,11 @@ from ..types.job_search import JobRow
 from ..types.pickle_literals import OPCODES_MAX, literal_of
 
 COLUMNS_MAX: Final = 2_000  # A result with more items gives no cells.
+NESTED_MAX: Final = 32  # A dictionary or tuple inside a result gives cells if it has no more items.
 NAMED_MAX: Final = 5
 ADVICE: Final = (
-    "Pickles are not loaded, so only a number or a string becomes a cell, alone or in a plain dictionary or tuple. "
-    "Read the others with the executor's futures; the script of a study gets them again without running the calls"
+    "Only numbers and strings become cells, because reading other objects would run their code. Return a flat "
+    "dictionary such as {'loss': float(loss)}, or run the study's script again, which gets the stored objects"
 )
 
 
@@ -31,8 +32,18 @@ def plain_result(job: JobRow | JobDetails, result: Any, opcodes_max: int | None 
         return {}
     if type(found) not in (dict, tuple) or len(found) > COLUMNS_MAX:
         found = {"value": found}
-    items = found.items() if type(found) is dict else enumerate(found)
-    return {key: it if type(it) in SCALARS else ... for key, it in items}
+    parts: dict[Any, Any] = {}
+    for key, value in _list_items(found):
+        if type(value) in (dict, tuple) and len(value) <= NESTED_MAX:
+            for inner, it in _list_items(value):
+                parts.setdefault(f"{key}.{inner}", it)
+        else:
+            parts[key] = value
+    return {key: it if type(it) in SCALARS else ... for key, it in parts.items()}
+
+
+def _list_items(container: Any) -> Iterable[tuple[Any, Any]]:
+    return container.items() if type(container) is dict else enumerate(container)
 
 
 class ResultCells:

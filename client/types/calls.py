@@ -40,6 +40,15 @@ def by_name(names: Sequence[str], first: int, args: Sequence[Any], kwargs: Mappi
     return dict(islice({**named, **kwargs}.items(), PARAMETERS_MAX))
 
 
+def format_call(name: str, known: Mapping[str, Any], is_complete: bool = True) -> str:
+    """Return a call as text. Each known argument is a simple value, or a list that starts with its description."""
+    words = [
+        f"{key}=" * (not key.startswith("args.")) + shortened(it[0] if type(it) is list else repr(it))
+        for key, it in known.items()
+    ]
+    return f"{name}({shortened(', '.join(words if is_complete else [*words, '...']), CALL_SHOWN)})"
+
+
 def called_in(reply: Mapping[str, Any]) -> Called:
     """Read the field `called` of a broker's reply, which has the header and the small values of the body."""
     if not reply.get("called"):
@@ -49,16 +58,12 @@ def called_in(reply: Mapping[str, Any]) -> Called:
         name, known, rest = values.unpack(header)
         more = {} if rest is None else _in_body(values.unpack(body) if body else None, *rest)
         known |= more or {}
-        words = [
-            f"{key}=" * (not key.startswith("args.")) + shortened(it[0] if type(it) is list else repr(it))
-            for key, it in known.items()
-        ]
+        call = format_call(name, known, more is not None)
         for key, it in [*known.items()]:
             known |= {f"{key}.{part}": each for part, each in it[1].items()} if type(it) is list and it[1:] else {}
     except (ProtocolError, ValueError, TypeError, LookupError, AttributeError):  # Any client may set any header.
         return Called()
-    text = shortened(", ".join(words + ["..."] * (more is None)), CALL_SHOWN)
-    return Called(f"{name}({text})", {key: it for key, it in known.items() if type(it) in SCALARS})
+    return Called(call, {key: it for key, it in known.items() if type(it) in SCALARS})
 
 
 def _in_body(body: Any, names: Sequence[str], first: int) -> dict[str, Any] | None:

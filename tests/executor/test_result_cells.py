@@ -29,6 +29,14 @@ def test_a_long_neighbour_hides_no_number(length):
     assert "no column for result.0, result.history." in cells.note
 
 
+def test_a_small_dictionary_or_tuple_inside_a_result_gives_cells():
+    result = {"test": {"loss": 0.5}, "interval": (1, 2), "long": (0,) * 100}
+    result["self"] = result
+    (row,), cells = read_table(result)
+    assert row == {"result.test.loss": 0.5, "result.interval.0": 1, "result.interval.1": 2}
+    assert "no column for result.long, result.self.interval" in cells.note
+
+
 def test_plain_results_cause_no_message():
     rows, cells = read_table({"a": 1, 10: 0.5}, {"a": None}, {}, None, 7, ())
     assert rows == [{"result.a": 1, "result.10": 0.5}, {"result.a": None}, {}, {}, {"result.value": 7}, {}]
@@ -61,16 +69,19 @@ def test_the_commands_lead_to_every_number_and_every_failure_of_a_study(desk):
     desk.python("""
         import numpy, penstock
 
-        def solve(steps):
+        def solve(steps, grid=None):
             history = [numpy.float64(1) / (step + 1) for step in range(steps)]
             return {"residual": 1j if steps == 1 else history[-1], "history": history}
 
         with penstock.Executor.local("study", max_workers=1) as executor:
             for steps in 100, 400, 1, 0:
                 executor.submit(solve, steps).exception()
+            executor.submit(solve, 2, (8, 16)).result()
     """)
-    saved = desk.penstock("look", "study", "--", "job", "result", "functions/0-3", "--csv", "-")
-    assert [row["result.residual"] for row in csv.DictReader(io.StringIO(saved.stdout))] == ["0.01", "0.0025", "", ""]
+    saved = desk.penstock("look", "study", "--", "job", "result", "functions/0-4", "--csv", "-")
+    rows = [*csv.DictReader(io.StringIO(saved.stdout))]
+    assert [row["result.residual"] for row in rows] == ["0.01", "0.0025", "", "", "0.5"]
+    assert [row["job.call"] for row in rows] == ["", "", "", "", "solve(steps=2, grid=(8, 16))"]
     assert "warning: 1 of the finished rows gave no cell for result.residual." in saved.stderr
     assert "there is no column for result.history." in saved.stderr
     for words, has_hint in (["functions"], True), ([], True), (["--task", "other"], False):
