@@ -268,6 +268,16 @@ def test_a_program_beyond_its_time_limit_is_left_to_its_worker_process_for_a_mom
     assert stage.workers.killed == killed
 
 
+def test_a_time_limit_holds_if_the_worker_still_shows_its_previous_job_at_the_first_check(stage: Stage) -> None:
+    stage.finish()
+    stage.slots.mark(0, 1, 0, 1)
+    stage.prefetcher.give([JOBS], time_limit_s=1)
+    stage.turn()
+    stage.dispatcher._jobs.look_s = 0.0
+    stage.turn()
+    assert stage.dispatcher._jobs.look_s - time.monotonic() <= 1
+
+
 def test_a_cancelled_job_is_flagged_and_killed_when_its_grace_is_over(stage: Stage) -> None:
     stage.run(0)
     stage.source.to_cancel = stage.messages[:1]
