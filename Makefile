@@ -104,21 +104,9 @@ bench-ratio: $(READY) ## Compare the speed with that of another revision: AGAINS
 	@PYTHONPATH=benchmarks $(BIN)/python -P -m ratio "$(AGAINST)" --cases "$(CASES)" --rounds $(ROUNDS) --floor $(FLOOR) \
 		$(if $(OF),--of "$(OF)") $(if $(JSON),--json)
 
-bench-peers: $(READY) ## Compare Penstock with the job systems and brokers that are installed.
+bench-peers: $(READY) ## Print the tables of the performance page, for the peers that are installed: [ONLY=brokers].
 	@$(INSTALL) --group peers
-	@PYTHONPATH=benchmarks $(BIN)/python -P -m fixed_costs --rounds $(ROUNDS)
-	@echo
-	@PYTHONPATH=benchmarks $(BIN)/python -P -m job_systems --rounds $(ROUNDS)
-	@echo
-	@PYTHONPATH=benchmarks $(BIN)/python -P -m batches --rounds $(ROUNDS)
-	@echo
-	@PYTHONPATH=benchmarks $(BIN)/python -P -m task_queues --rounds $(ROUNDS)
-	@echo
-	@PYTHONPATH=benchmarks $(BIN)/python -P -m large_values --rounds $(ROUNDS)
-	@echo
-	@PYTHONPATH=benchmarks $(BIN)/python -P -m pipelines --rounds $(ROUNDS)
-	@echo
-	@PYTHONPATH=benchmarks $(BIN)/python -P -m brokers --rounds $(ROUNDS)
+	@PYTHONPATH=benchmarks:tests $(BIN)/python -P -m performance --rounds $(ROUNDS) $(ONLY)
 
 bench-slurm: $(READY) ## Compare Executor.cluster with submitit and dask-jobqueue on a two-node Slurm. It needs root.
 	@$(INSTALL) --group peers

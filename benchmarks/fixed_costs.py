@@ -1,6 +1,6 @@
 """Measures what Penstock costs apart from the jobs themselves: its starts, short calls, commands and idle processes.
 
-Penstock and its control take turns, each with two workers. A figure is the median of the ratios of their wall times.
+Penstock and its control take turns, each with two workers. The ratio is that of their median wall times.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from pathlib import Path
 from statistics import median
 
 import psutil
+from cells import format_cell, format_number
 
 import penstock
 from penstock.cli.local.private_cluster import wait_until
@@ -38,9 +39,9 @@ Trial = Callable[[], float]
 
 
 def report(title: str, control: str, pairs: list[tuple[float, float]]) -> None:
-    ours_ms, theirs_ms = (1000 * median(each) for each in zip(*pairs, strict=True))
-    ratio = median(ours / theirs for ours, theirs in pairs)
-    sys.stdout.write(f"| {title} | {control} | {ours_ms:.0f} | {theirs_ms:.0f} | {ratio:.2f} |\n")
+    ours, theirs = ([1000 * seconds for seconds in each] for each in zip(*pairs, strict=True))
+    ratio = format_number(median(ours) / median(theirs))
+    sys.stdout.write(f"| {title} | {control} | {format_cell(ours, ' ms')} | {format_cell(theirs, ' ms')} | {ratio} |\n")
     sys.stdout.flush()
 
 
@@ -155,13 +156,15 @@ def measure_up(rounds: int) -> None:
         for word in "--help", "status":
             pairs = take_turns(2 * rounds, partial(time_command, PENSTOCK, word), bare)
             report(f"`penstock {word}`", "`python -c pass`", pairs)
-    sys.stdout.write(f"\nAn idle `up --no-web` uses {mib} MiB, and wakes up {wakeups:.0f} times a second.\n")
+    sys.stdout.write(
+        f"\nIn {IDLE_S:.0f} idle seconds, `up --no-web` used {mib} MiB, and woke up {wakeups:.0f} times a second.\n"
+    )
 
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rounds", type=int, default=6)
     count = parser.parse_args().rounds
-    sys.stdout.write("| wall time | control | Penstock, ms | control, ms | ratio |\n|---|---|--:|--:|--:|\n")
+    sys.stdout.write("| wall time | control | Penstock | the control | ratio |\n|---|---|--:|--:|--:|\n")
     measure_executors(count)
     measure_up(count)

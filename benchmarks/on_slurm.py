@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import time
 from importlib.util import find_spec
-from statistics import median
 
 import click
+from cells import format_cell
 from hpc.site import Site, why_not
 from kit.waiting import wait_until
 
+TITLES = {"penstock": "`Executor.cluster`", "submitit": "submitit", "dask_jobqueue": "dask-jobqueue"}
 CALL = """
 import time
 
@@ -66,14 +67,14 @@ def seconds_of(site: Site, name: str) -> float:
 @click.option("--rounds", default=5, show_default=True, type=click.IntRange(1), help="The table has their medians.")
 def main(rounds: int) -> None:
     if reason := why_not():
-        raise click.ClickException(reason)
+        click.echo(f"Slurm is left out: {reason}", err=True)
+        return
     names = [name for name in SCRIPTS if find_spec(name)]
     with Site(is_guest=True) as site:
         runs = [{name: seconds_of(site, name) for name in names} for _ in range(rounds)]
-    times = {name: median(run[name] for run in runs) for name in names}
-    click.echo("| | time | Penstock's time over it |\n|---|--:|--:|")
-    for name, seconds in times.items():
-        click.echo(f"| {name} | {seconds:.1f} s | {times['penstock'] / seconds:.2f} |")
+    click.echo("| | 200 calls of 0.1 s from a login node |\n|---|--:|")
+    for name in names:
+        click.echo(f"| {TITLES[name]} | {format_cell([run[name] for run in runs], ' s')} |")
 
 
 if __name__ == "__main__":

@@ -7,10 +7,12 @@ import shutil
 import signal
 import subprocess
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 from statistics import median
 
 import click
+from cells import format_cell
 
 import penstock
 from penstock.cli.local.private_daemon import PrivateDaemon
@@ -43,9 +45,9 @@ def measure_control(system: str, name: str) -> list[float]:
     return [*map(float, printed.split())]
 
 
-def format_rate(work: Work, rate: float) -> str:
-    busy = f", {rate * work.sleep_s / work.ranks:.0%} busy" if work.sleep_s else ""
-    return f"{float(f'{rate:.3g}'):,.0f}/s{busy}"
+def format_rate(work: Work, rates: Sequence[float]) -> str:
+    busy = f", {median(rates) * work.sleep_s / work.ranks:.0%} busy" if work.sleep_s else ""
+    return format_cell(rates, "/s") + busy
 
 
 @click.command(help=__doc__)
@@ -54,16 +56,16 @@ def format_rate(work: Work, rate: float) -> str:
 def main(rounds: int, names: tuple[str, ...]) -> None:
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     os.environ["OPENBLAS_NUM_THREADS"] = "1"
-    click.echo("| | Penstock | `mpi4py.futures` | a bare MPI loop | ratios |\n|---|--:|--:|--:|--:|")
+    click.echo("| | Penstock | `mpi4py.futures` | a bare MPI loop |\n|---|--:|--:|--:|")
     for name in names or WORKS:
         trials = [
             [measure_penstock(name), *measure_control("futures", name), *measure_control("bare", name)]
             for _ in range(rounds)
         ]
-        own, *by_chunk, bare = map(median, zip(*trials, strict=True))
-        futures = max(by_chunk)
+        own, *by_chunk, bare = zip(*trials, strict=True)
+        futures = max(by_chunk, key=median)
         rates = " | ".join(format_rate(WORKS[name], rate) for rate in (own, futures, bare))
-        click.echo(f"| {WORKS[name].title} | {rates} | {own / futures:.2f}, {own / bare:.2f} |")
+        click.echo(f"| {WORKS[name].title} | {rates} |")
 
 
 if __name__ == "__main__":

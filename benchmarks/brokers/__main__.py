@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import signal
 import sys
-from collections.abc import Iterable, Sequence
-from dataclasses import fields
+from collections.abc import Sequence
 from importlib import import_module
 from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
 
 import click
+from cells import format_cell
 
 from penstock.cli.bench.floor import bare_commits
 
@@ -20,6 +20,7 @@ from .measure import BODY_BYTES, Figures, measure
 
 BROKERS = {
     "penstock": "penstock_node.Penstock",
+    "replicated": "penstock_node.ReplicatedPenstock",
     "redis": "redis_streams.RedisStreams",
     "beanstalkd": "beanstalkd.Beanstalkd",
     "rabbitmq": "rabbitmq.RabbitMq",
@@ -35,15 +36,16 @@ RATIOS = """\
 |---|--:|--:|--:|--:|--:|--:|"""
 
 DETAILS = """\
-| | version | produce, worst round | consume, worst round | one client, worst message | delivery, worst message |
-|---|---|--:|--:|--:|--:|"""
+| | one client, worst message | delivery, worst message |
+|---|--:|--:|"""
 
 
 @click.command(help=__doc__)
 @click.option("--only", default=",".join(BROKERS), show_default=True, help="Which brokers.")
 @click.option("--rounds", default=5, show_default=True, type=click.IntRange(1), help="The table has their medians.")
 @click.option("--seconds", default=3.0, show_default=True, help="How long the clients publish in each measurement.")
-def main(only: str, rounds: int, seconds: float) -> None:
+@click.option("--details", is_flag=True, help="Also print the ratios to Redis and the slowest messages.")
+def main(only: str, rounds: int, seconds: float, details: bool) -> None:
     # Exit cleanly on SIGTERM, so that the brokers are stopped too.
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     brokers = {name: broker for name in only.split(",") if (broker := _installed(name.strip())) is not None}
@@ -57,17 +59,16 @@ def main(only: str, rounds: int, seconds: float) -> None:
                 rounds_of[name].append(measure(broker, seconds))
     click.echo(HEAD)
     for name, broker in brokers.items():
-        click.echo(_row(broker, _medians(rounds_of[name])))
-    if "redis" in brokers:
+        click.echo(_row(broker, rounds_of[name]))
+    click.echo(f"\nThe disk alone made {format_cell(disk_rates, '/s')} LMDB commits with fsync.")
+    if details and "redis" in brokers:
         click.echo(f"\n{RATIOS}")
         for name in [name for name in brokers if name != "redis"]:
             click.echo(_ratios(brokers[name], rounds_of[name], rounds_of["redis"]))
-    click.echo(f"\n{DETAILS}")
-    for name, broker in brokers.items():
-        click.echo(_details(broker, rounds_of[name]))
-    if disk_rates:
-        middle, worst = _rate(median(disk_rates)), _rate(min(disk_rates))
-        click.echo(f"\nThe disk made {middle} bare LMDB commits with fsync; {worst} in the worst round.")
+    if details:
+        click.echo(f"\n{DETAILS}")
+        for name, broker in brokers.items():
+            click.echo(_details(broker, rounds_of[name]))
 
 
 def _installed(name: str) -> Broker | None:
@@ -86,16 +87,12 @@ def _installed(name: str) -> Broker | None:
     return broker
 
 
-def _medians(rounds: Iterable[Figures]) -> Figures:
-    some = list(rounds)
-    return Figures(*[median([getattr(figures, field.name) for figures in some]) for field in fields(Figures)])
-
-
-def _row(broker: Broker, figures: Figures) -> str:
-    times = [f"{time_ms:.2f} ms" for time_ms in (figures.one_sender_ms, figures.delivery_ms)]
-    rates = [_rate(rate) for rate in (figures.produce, figures.consume, figures.both, figures.many_senders)]
-    cells = [broker.name, *rates[:3], times[0], rates[3], times[1], broker.durability]
-    return f"| {' | '.join(cells)} |"
+def _row(broker: Broker, rounds: Sequence[Figures]) -> str:
+    cells = [
+        format_cell([getattr(figures, name) for figures in rounds], " ms" if name.endswith("_ms") else "/s")
+        for name in ("produce", "consume", "both", "one_sender_ms", "many_senders", "delivery_ms")
+    ]
+    return f"| {' | '.join([f'{broker.name} ({broker.version})', *cells, broker.durability])} |"
 
 
 def _ratios(broker: Broker, rounds: Sequence[Figures], of_redis: Sequence[Figures]) -> str:
@@ -108,13 +105,8 @@ def _ratios(broker: Broker, rounds: Sequence[Figures], of_redis: Sequence[Figure
 
 
 def _details(broker: Broker, rounds: Sequence[Figures]) -> str:
-    rates = [_rate(min(each.produce for each in rounds)), _rate(min(each.consume for each in rounds))]
     worst_ms = max(each.one_sender_worst_ms for each in rounds), max(each.delivery_worst_ms for each in rounds)
-    return f"| {' | '.join([broker.name, broker.version, *rates, *(f'{each:.1f} ms' for each in worst_ms)])} |"
-
-
-def _rate(rate: float) -> str:
-    return f"{float(f'{rate:.3g}'):,.0f}/s"
+    return f"| {' | '.join([broker.name, *(f'{each:.1f} ms' for each in worst_ms)])} |"
 
 
 def _disk_rate(seconds: float) -> float:

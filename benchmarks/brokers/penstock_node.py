@@ -1,12 +1,14 @@
-"""The adapter for a single Penstock node."""
+"""The adapters for a single Penstock node, and for three nodes."""
 
 from __future__ import annotations
 
 import sys
 from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 
 import penstock
+from penstock.cli.local.private_cluster import PrivateCluster
 
 from .broker import Broker, Client
 
@@ -25,12 +27,28 @@ class Penstock(Broker):
             client.create_queue("work")
 
     def connect(self) -> Client:
-        return PenstockClient(self.port)
+        return PenstockClient([f"tcp://127.0.0.1:{self.port}"])
+
+
+class ReplicatedPenstock(Penstock):
+    name = "Penstock, three nodes on this machine"
+    durability = "on the disks of two nodes (fsync)"
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        with PrivateCluster(3) as cluster:
+            self._endpoints = cluster.endpoints
+            with penstock.connect(self._endpoints) as client:
+                client.create_queue("work")
+            yield
+
+    def connect(self) -> Client:
+        return PenstockClient(self._endpoints)
 
 
 class PenstockClient(Client):
-    def __init__(self, port: int) -> None:
-        self._client = penstock.connect(f"tcp://127.0.0.1:{port}")
+    def __init__(self, endpoints: Sequence[str]) -> None:
+        self._client = penstock.connect(endpoints)
         self._producer = self._client.producer("work")
         self._consumer: penstock.Consumer | None = None
         self._received: list[penstock.Message] = []

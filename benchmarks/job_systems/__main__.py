@@ -8,6 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from statistics import median
 
 import click
+from cells import format_cell
 
 from .measure import Metrics, Sizes
 from .systems import SYSTEMS
@@ -43,21 +44,23 @@ RATIOS = (
 
 
 @click.command(help=__doc__)
-@click.option("--only", default=",".join(SYSTEMS), show_default=True, help="Which systems.")
+@click.option("--only", default=",".join(ROWS), show_default=True, help="Which systems; also xadd and socket.")
 @click.option("--rounds", default=5, show_default=True, type=click.IntRange(1), help="The table has their medians.")
 @click.option("--jobs", default=2000, show_default=True, type=click.IntRange(1), help="How many jobs give a rate.")
 @click.option("--seconds", default=2.0, show_default=True, help="A system that needs longer for them gets fewer jobs.")
-def main(only: str, rounds: int, jobs: int, seconds: float) -> None:
+@click.option("--details", is_flag=True, help="Also print the ratios of some pairs of systems.")
+def main(only: str, rounds: int, jobs: int, seconds: float, details: bool) -> None:
     # Exit cleanly on SIGTERM, so that the running system is stopped too.
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
-    found: dict[str, list[Metrics]] = {name: [] for name in map(str.strip, only.split(",")) if _available(name)}
+    chosen = [*filter(_available, map(str.strip, only.split(",")))]
+    found: dict[str, list[Metrics]] = {name: [] for name in SYSTEMS if name in chosen}
     for number in range(rounds):  # Only one system runs at a time, because some of them poll while they are idle.
         for name, measured in found.items():
             click.echo(f"round {number + 1} of {rounds}: {name}", err=True)
             measured.append(SYSTEMS[name].measure(Sizes(jobs, seconds)))
     click.echo(f"| | round trip | {jobs:,} jobs, one by one | as a batch | commands | a confirmed job is on disk |")
     click.echo("\n".join(["|---|--:|--:|--:|--:|---|", *_rows(found)]))
-    if ratios := list(_ratios(found)):
+    if details and (ratios := list(_ratios(found))):
         click.echo("\n".join(["\n| case | result | the other system | ratio |", "|---|--:|--:|--:|", *ratios]))
 
 
@@ -88,10 +91,8 @@ def _ratios(found: Rounds) -> Iterator[str]:
 def _cell(rounds: Sequence[Metrics], metric: str) -> str:
     if metric not in rounds[0]:
         return ""
-    value = median(metrics[metric] for metrics in rounds)
-    if metric.endswith("_ms"):
-        return f"{value:.2f} ms"
-    return f"{float(f'{value:.3g}'):,.0f}{' µs' if metric.endswith('_us') else '/s'}"
+    unit = {"ms": " ms", "us": " µs"}.get(metric.rpartition("_")[2], "/s")
+    return format_cell([metrics[metric] for metrics in rounds], unit)
 
 
 if __name__ == "__main__":

@@ -8,15 +8,15 @@ import sys
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from importlib.util import find_spec
-from statistics import median
 
 import click
+from cells import format_cell
 from job_systems.systems import run_trial
 
 from .cases import CASES
 from .probes import PROBES
 
-Medians = Mapping[tuple[str, str], float | None]  # The keys are (case, system). None means that the case failed.
+Rounds = Mapping[tuple[str, str], Sequence[float]]  # The keys are (case, system). A case that failed has no rounds.
 
 SYSTEMS = {
     "local": "`Executor.local()`",
@@ -55,14 +55,14 @@ def main(cases: str, only: str, rounds: int, memory_mb: int, wait_mb: int) -> No
                     failures[case, system] = " ".join(value.split())
                 else:
                     found[case, system].append(value)
-    medians = {key: median(values) for key, values in found.items()} | dict.fromkeys(failures)
+    found |= {key: [] for key in failures}
     titles = {
         "memory": f"Peak memory, in sizes of a result of {memory_mb:,} MB",
         "wait": f"Longest wait behind a result of {wait_mb:,} MB, in ms of the broker's CPU time",
     }
     for rows in ({case: CASES[case][0] for case in timed}, {case: titles[case] for case in chosen if case in PROBES}):
         if rows:
-            click.echo("\n".join(_table(rows, medians)) + "\n")
+            click.echo("\n".join(_table(rows, found)) + "\n")
     for (case, system), reason in failures.items():
         click.echo(f"The case {case} failed on {system}: {reason}")
     sys.exit(1 if failures else 0)
@@ -88,22 +88,18 @@ def _trial(system: str, cases: Sequence[str], mb: int) -> Mapping[str, float | s
         return dict.fromkeys(cases, str(error))
 
 
-def _table(titles: Mapping[str, str], medians: Medians) -> Iterator[str]:
-    systems = [system for system in SYSTEMS if any((case, system) in medians for case in titles)]
+def _table(titles: Mapping[str, str], found: Rounds) -> Iterator[str]:
+    systems = [system for system in SYSTEMS if any((case, system) in found for case in titles)]
     yield f"| | {' | '.join(SYSTEMS[system] for system in systems)} |"
     yield "|---|" + "--:|" * len(systems)
     for case, title in titles.items():
-        yield f"| {title} | {' | '.join(_cell(case, system, medians) for system in systems)} |"
+        yield f"| {title} | {' | '.join(_cell(case, found.get((case, system))) for system in systems)} |"
 
 
-def _cell(case: str, system: str, medians: Medians) -> str:
-    """Format a median. A time is followed by its ratio to the better of loky and `ProcessPoolExecutor`."""
-    if (value := medians.get((case, system))) is None:
-        return "failed" if (case, system) in medians else ""
-    if case in PROBES:
-        return f"{value:.1f}"
-    peers = [seconds for peer in ("loky", "processes") if (seconds := medians.get((case, peer)))]
-    return f"{1000 * value:,.0f} ms" + (f" ({value / min(peers):.2f})" if peers else "")
+def _cell(case: str, rounds: Sequence[float] | None) -> str:
+    if not rounds:
+        return "" if rounds is None else "failed"
+    return format_cell(rounds) if case in PROBES else format_cell([1000 * seconds for seconds in rounds], " ms")
 
 
 if __name__ == "__main__":

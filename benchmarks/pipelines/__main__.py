@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import sys
 from importlib.util import find_spec
-from statistics import median
 
 import click
+from cells import format_cell
 from job_systems.systems import run_trial
 
 from .trial import GRAPHS
@@ -19,15 +19,13 @@ def main(rounds: int, scale: float) -> None:
     systems = ["local", "dask"] if find_spec("distributed") else ["local"]
     command = [sys.executable, "-P", "-m", "pipelines.trial"]
     runs = [{name: run_trial(name, [*command, name, str(scale)]) for name in systems} for _ in range(rounds)]
-    click.echo("| | `Executor.local()` | Dask | ratio |\n|---|--:|--:|--:|")
+    click.echo("| | `Executor.local()` | Dask |\n|---|--:|--:|")
     for graph, (title, _, _) in GRAPHS.items():
-        ours, *others = (median(run[name][graph] for run in runs) for name in systems)
-        theirs = f"{others[0]:.2f} s | {ours / others[0]:.2f}" if others else "not installed | "
-        click.echo(f"| {title} | {ours:.2f} s | {theirs} |")
-    narrow, wide = (median(run["local"][name] for run in runs) for name in ("narrow", "wide"))
-    click.echo(
-        f"\nA call with 100,000 parents takes {wide:.2f} s, which is {wide / narrow:.1f} times that with 10,000."
-    )
+        ours, *others = (format_cell([run[name][graph] for run in runs], " s") for name in systems)
+        click.echo(f"| {title} | {ours} | {others[0] if others else 'not installed'} |")
+    for name, parents in ("narrow", 10_000), ("wide", 100_000):
+        cell = format_cell([run["local"][name] for run in runs], " s")
+        click.echo(f"| One call with {round(parents * scale):,} parents | {cell} | |")
 
 
 if __name__ == "__main__":

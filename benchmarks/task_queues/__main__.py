@@ -12,6 +12,7 @@ from statistics import median
 
 import click
 from brokers.broker import program_path
+from cells import format_cell
 
 SYSTEMS = {"penstock": "Penstock", "ardiq": "ArdiQ", "taskiq": "Taskiq", "dramatiq": "Dramatiq"}
 CASES = {
@@ -20,8 +21,8 @@ CASES = {
     "enqueue_many": ("Enqueue from 50 asyncio tasks", "/s"),
     "drain_many": ("Run those jobs", "/s"),
     "drain_naps": ("Run async jobs of 10 ms, 500 at a time", "/s"),
-    "both": ("Enqueue and run at once", "/s"),
-    "round_trip": ("Round trip of one job", " ms"),
+    "both": ("Enqueue from 50 asyncio tasks, and run meanwhile", "/s"),
+    "round_trip": ("Time of a round trip, relative to the first column", ""),
     "memory": ("Memory of the server and the workers", " MiB"),
 }
 
@@ -43,8 +44,10 @@ def main(only: tuple[str, ...], rounds: int, jobs: int) -> None:
             measured.append(_trial(name, jobs if name in ("penstock", "ardiq") else jobs // 4))
     click.echo(f"| | {' | '.join(SYSTEMS[name] for name in found)} |\n|---|{'--:|' * len(found)}")
     for case, (title, unit) in CASES.items():
-        medians = [float(f"{median(it[case] for it in measured):.3g}") for measured in found.values()]
-        click.echo(f"| {title} | {' | '.join(f'{value:,g}{unit}' for value in medians)} |")
+        columns = [[it[case] for it in measured] for measured in found.values()]
+        if case == "round_trip":  # The table of job systems has the time itself.
+            columns = [[value / median(columns[0]) for value in column] for column in columns]
+        click.echo(f"| {title} | {' | '.join(format_cell(column, unit) for column in columns)} |")
 
 
 def _obstacle(name: str) -> str | None:

@@ -13,7 +13,7 @@ from batches.works import WORKS
 def test_a_row_has_penstock_and_both_controls():
     environment = os.environ | {"PYTHONPATH": str(Path(__file__).parents[2] / "benchmarks")}
     command = [sys.executable, "-P", "-m", "batches", "--rounds=1", "fixed"]
-    assert subprocess.check_output(command, env=environment, text=True, timeout=120).count("/s |") == 3
+    assert subprocess.check_output(command, env=environment, text=True, timeout=120).count("/s (") == 3
 
 
 def test_results_in_the_wrong_order_are_not_timed():

@@ -19,18 +19,27 @@ BENCHMARKS = Path(brokers.__file__).parents[1]
 @pytest.mark.long
 @pytest.mark.slow
 def test_a_broker_that_is_installed_is_measured_and_gets_its_row() -> None:
-    command = [sys.executable, "-P", "-m", "brokers", "--only", "penstock", "--rounds", "1", "--seconds", "0.2"]
+    command = [
+        sys.executable,
+        "-P",
+        "-m",
+        "brokers",
+        "--only=penstock,replicated",
+        "--rounds=1",
+        "--seconds=0.2",
+        "--details",
+    ]
     environment = {**os.environ, "PYTHONPATH": str(BENCHMARKS)}
     done = subprocess.run(command, capture_output=True, text=True, timeout=120, env=environment, check=False)
     assert done.returncode == 0, done.stderr
-    *tables, disk = done.stdout.split("\n\n")
-    assert len(tables) == 2
-    for head, line, row in map(str.splitlines, tables):
-        assert row.startswith("| Penstock | ")
-        assert row.count("|") == head.count("|") == line.count("|")
-        assert " 0/s " not in row
-    assert f"| {penstock.__version__} |" in tables[1]
-    assert "bare LMDB commits" in disk
+    table, disk, details = done.stdout.split("\n\n")
+    for head, line, single, replicated in map(str.splitlines, (table, details)):
+        assert single.startswith("| Penstock ")
+        assert replicated.startswith("| Penstock, three nodes ")
+        assert single.count("|") == replicated.count("|") == head.count("|") == line.count("|")
+    assert " 0.00/s " not in table
+    assert f"({penstock.__version__}) |" in table
+    assert "LMDB commits" in disk
 
 
 @pytest.mark.long

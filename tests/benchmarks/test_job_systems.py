@@ -13,7 +13,7 @@ TINY = Sizes(10, 0.01)
 def test_penstock_is_measured_and_compared(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("signal.signal", lambda *_: None)
     arguments = ["--only", "penstock,executor,processes,local", "--rounds", "1", "--jobs", "10", "--seconds", "0.1"]
-    result = CliRunner().invoke(job_systems.main, arguments, catch_exceptions=False)
+    result = CliRunner().invoke(job_systems.main, [*arguments, "--details"], catch_exceptions=False)
     table, ratios = map(str.splitlines, result.stdout.split("\n\n"))
     assert [line.count("|") for line in table] == [7] * 6
     assert ratios[2].startswith("| Rate of executor calls ")
@@ -25,7 +25,7 @@ def test_a_ratio_is_the_median_of_the_ratios_within_rounds() -> None:
         "hyperqueue": [{"commands": rate} for rate in (5.0, 40.0, 30.0)],
     }
     (row,) = job_systems._ratios(found)
-    assert row.endswith("| 20/s | 30/s | 2.00 |")
+    assert row.endswith("| 20.0/s (10.0\N{EN DASH}90.0) | 30.0/s (5.00\N{EN DASH}40.0) | 2.00 |")
 
 
 def test_wrong_or_missing_results_fail_a_measurement() -> None:

@@ -13,7 +13,7 @@ def test_a_shared_pool_is_measured_and_compared(monkeypatch: pytest.MonkeyPatch)
     arguments = "--only executor,processes --cases shared,memory,wait --rounds 1 --memory-mb 4 --wait-mb 4"
     result = CliRunner().invoke(large_values.main, arguments, catch_exceptions=False)
     assert result.exit_code == 0, result.stdout
-    assert " ms (1.00) | " in result.stdout
+    assert result.stdout.count(" ms (") == 2
     assert "| Longest wait behind a result of 4 MB" in result.stdout
 
 
@@ -28,5 +28,5 @@ def test_a_failed_case_is_printed_with_its_reason(monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr(large_values, "_trial", lambda system, *_: {"result": found[system]})
     result = CliRunner().invoke(large_values.main, "--only local,processes,executor --cases result")
     assert result.exit_code == 1
-    assert "| 100 ms (0.25) | 400 ms (1.00) | failed |" in result.stdout
+    assert "| 100 ms (100\N{EN DASH}100) | 400 ms (400\N{EN DASH}400) | failed |" in result.stdout
     assert "The case result failed on executor: it is too large" in result.stdout

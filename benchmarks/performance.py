@@ -1,0 +1,75 @@
+"""`make bench-peers`: run all comparisons, and print the tables of docs/reference/performance.md in its order.
+
+The tables go to standard output, and the progress goes to standard error. Systems that are not installed are left out.
+"""
+
+from __future__ import annotations
+
+import os
+import platform
+import subprocess
+import sys
+from datetime import date
+from importlib.metadata import distributions
+from pathlib import Path
+
+import click
+import psutil
+
+import penstock
+
+# The heading of each section, and the module that prints its tables with the sizes that the page has.
+SECTIONS = {
+    "Other brokers": "brokers --seconds 1.5",
+    "Jobs": "job_systems --seconds 1",
+    "MPI batches": "batches",
+    "Single jobs beside other task queues": "task_queues --jobs 4000",
+    "Fixed costs": "fixed_costs",
+    "Large values": "large_values --cases results,result,bytes,inputs,both,shared,tiny,memory",
+    "Pipelines": "pipelines",
+    "A script on Slurm": "on_slurm",
+    "Failover": "failover",
+}
+PEERS = "ardiq celery dask dask-jobqueue dramatiq hyperqueue joblib mpi4py mpich submitit taskiq"
+
+
+def describe_machine() -> str:
+    """Return the processor and the memory. Only Linux tells the processor's name."""
+    path = Path("/proc/cpuinfo")
+    lines = path.read_text().splitlines() if path.exists() else []
+    names = [line.partition(":")[2].strip() for line in lines if line.startswith("model name")]
+    processor = names[0] if names else platform.machine()
+    return (
+        f"{os.cpu_count()} cores of {processor}, {psutil.virtual_memory().total / 2**30:.0f} GiB, {platform.system()}"
+    )
+
+
+def describe_run(rounds: int) -> str:
+    installed = {each.name.lower().replace("_", "-"): each.version for each in distributions()}
+    peers = ", ".join(f"{name} {installed[name]}" for name in PEERS.split() if name in installed)
+    return (
+        f"- Machine: {describe_machine()}\n"
+        f"- Run: Penstock {penstock.__version__}, Python {platform.python_version()}, {rounds} rounds, {date.today()}\n"
+        f"- Peers: {peers}"
+    )
+
+
+@click.command(help=__doc__)
+@click.option("--rounds", default=5, show_default=True, type=click.IntRange(1), help="The tables have their medians.")
+@click.argument("modules", nargs=-1, type=click.Choice([command.split()[0] for command in SECTIONS.values()]))
+def main(rounds: int, modules: tuple[str, ...]) -> None:
+    click.echo(describe_run(rounds))
+    failed = []
+    for heading, command in SECTIONS.items():
+        if modules and command.split()[0] not in modules:
+            continue
+        click.echo(f"\n## {heading}\n")
+        words = [sys.executable, "-P", "-m", *command.split(), f"--rounds={rounds}"]
+        if subprocess.run(words, stdin=subprocess.DEVNULL, check=False).returncode:
+            failed.append(heading)
+    if failed:
+        raise click.ClickException(f"these sections are incomplete: {', '.join(failed)}")
+
+
+if __name__ == "__main__":
+    main()
