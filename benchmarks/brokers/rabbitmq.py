@@ -18,7 +18,7 @@ PERSISTENT = pika.BasicProperties(delivery_mode=2)
 class RabbitMq(Broker):
     name = "RabbitMQ, quorum queue"
     program = "rabbitmq-server"
-    version_command = ("rabbitmqctl", "version")
+    version = "unknown"  # The server tells it. `rabbitmqctl` would leave an epmd that listens on all interfaces.
     durability = "on disk (fsync)"
 
     def __init__(self) -> None:
@@ -44,6 +44,7 @@ class RabbitMq(Broker):
     def create_queue(self) -> None:
         with pika.BlockingConnection(self.parameters) as connection:
             connection.channel().queue_declare("work", durable=True, arguments={"x-queue-type": "quorum"})
+            self.version = connection._impl.server_properties["version"]
 
     @property
     def parameters(self) -> pika.ConnectionParameters:
