@@ -108,12 +108,17 @@ def test_every_introduction_describes_penstock_in_the_same_words() -> None:
         assert description in " ".join(text.split()[:50])
 
 
-def test_the_figures_of_the_readme_are_on_the_performance_page() -> None:
+def test_each_row_of_the_readme_has_medians_of_one_section_of_the_performance_page() -> None:
+    figure = r"\d[\d,.]*(?:/s| ms)"
+    sections = (ROOT / "docs/reference/performance.md").read_text().split("\n## ")
+    medians = [{*re.findall(rf"\| ({figure}) \(", section)} for section in sections]
     table = (ROOT / "README.md").read_text().split("## Speed")[1].split("##")[0]
-    number = re.compile(r"\b\d[\d,.]*\d\b")
-    shown = {*number.findall(table)}
-    assert shown
-    assert shown <= {*number.findall((ROOT / "docs/reference/performance.md").read_text())}
+    rows = re.findall(r"^\| \w.*", table, re.MULTILINE)
+    assert 0 < len(rows) <= 6
+    for row in rows:
+        shown = {*re.findall(figure, row)}
+        assert len(shown) > 1, row
+        assert any(shown <= section for section in medians), row
 
 
 @pytest.mark.parametrize("name", NAMES)
