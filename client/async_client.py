@@ -8,8 +8,11 @@ from inspect import isawaitable
 from itertools import count
 from typing import Any, Unpack
 
+import penstock
+
 from ..common.errors import PenstockError
 from ..common.units import Duration, Moment
+from . import types
 from .audit import AuditReading
 from .base_client import BaseClient
 from .client import Client
@@ -25,7 +28,6 @@ from .overview import AsyncOverview
 from .tables.async_tables import AsyncFoldTransaction, AsyncTable, AsyncTransaction
 from .tables.fold import Folding
 from .tables.holds import AsyncHold
-from .types.audit import AuditRecord
 from .types.job_ids import parse_array_id, parse_id
 from .types.message_options import ArrayOptions
 from .users import AsyncUsers
@@ -127,7 +129,7 @@ class AsyncClient(
         self,
         topic: str,
         group: str,
-        function: Callable[[AsyncFoldTransaction, AsyncMessage], object],
+        function: Callable[[penstock.AsyncFoldTransaction, AsyncMessage], object],
         *,
         start: Start = "earliest",
         wait: Duration | None = None,
@@ -202,10 +204,10 @@ class AsyncClient(
         since: Moment | None = None,
         limit: int | None = None,
         key: str | None = None,
-    ) -> AsyncIterator[AuditRecord]:
+    ) -> AsyncIterator[types.AuditRecord]:
         return self._audited(AuditReading(user, ops, since, limit, key))
 
-    async def _audited(self, reading: AuditReading) -> AsyncIterator[AuditRecord]:
+    async def _audited(self, reading: AuditReading) -> AsyncIterator[types.AuditRecord]:
         while not reading.over:
             for record in await self._run(reading.more()):
                 yield record

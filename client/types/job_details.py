@@ -143,7 +143,7 @@ class JobDetails:
         lines: The latest lines of the job's log.
         dropped: The number of older log lines that were discarded.
         saved: The names of the steps and values that the job has saved for its next attempt.
-        error: The latest error, with the keys `type`, `message`, `traceback` and `rank`.
+        error: The latest error, with the keys `type`, `message`, `traceback`, `rank` and `host`.
         parents: The ids of the jobs that this job waits for, or waited for.
         key: The ordering key.
         task: The name of the task.

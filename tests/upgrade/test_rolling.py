@@ -33,7 +33,7 @@ OLD_CLIENTS = (("produce", "p1"), ("complete", "w1"))
 NEW_CLIENTS = (("submit", "s2"), ("consume", "c2"), ("complete", "w2"))
 # Commands of the log that a release does not know. A new one, or a new field, needs a new protocol, and must not be
 # written before the cluster speaks that: see docs/internals/decisions/0039-upgrades.md.
-NEW_COMMANDS: dict[str, set[str]] = {SIXTH: {"StartJobs"}}
+NEW_COMMANDS: dict[str, set[str]] = {SIXTH: {"StartJobs", "DrainPools"}}
 NEW_COMMANDS[FIFTH] = NEW_COMMANDS[SIXTH] | {"Measure", "EndOrphans"}
 NEW_COMMANDS[FOURTH] = NEW_COMMANDS[FIFTH] | {
     "Reclaim", "KeepArray", "ForgetArrays", "PutValue", "ReleaseValues", "FreeValue", "RestorePool"
