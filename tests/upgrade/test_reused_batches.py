@@ -7,7 +7,7 @@ from penstock.cli.local.processes import stop
 
 from .old_release import unpack_release
 
-pytestmark = [pytest.mark.mpi, pytest.mark.long]
+pytestmark = pytest.mark.long
 
 TASKS = """
     import penstock
