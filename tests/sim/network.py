@@ -23,17 +23,17 @@ class Pipe:
 
     def __init__(self) -> None:
         self.total = 0
-        self._rate, self._free_ms = 1, 0.0
+        self._rate, self.free_ms = 1, 0.0
 
     def put(self, size: int, rate: int, now_ms: int) -> int:
         """Add a message, and return when its last byte has crossed."""
         self.total += size
-        self._rate, self._free_ms = rate, max(now_ms, self._free_ms) + size / rate
-        return int(self._free_ms)
+        self._rate, self.free_ms = rate, max(now_ms, self.free_ms) + size / rate
+        return int(self.free_ms)
 
     def count_bytes(self, now_ms: int) -> ByteCounts:
         """Return the counters of both ends: the receiver has what the sender has had acknowledged."""
-        queued = int(max(0, self._free_ms - now_ms) * self._rate)
+        queued = int(max(0, self.free_ms - now_ms) * self._rate)
         return ByteCounts(self.total - queued, self.total - queued, queued)
 
 
@@ -57,6 +57,10 @@ class Network:
     def count_received(self, node: int) -> int:
         """Return how many bytes were sent to a node over links with a limit."""
         return sum(pipe.total for (_, target, _), pipe in self.pipes.items() if target == node)
+
+    def find_backlog_end_ms(self) -> int:
+        """Return when the slow links have delivered what is in them. `heal` does not speed up these messages."""
+        return int(max([pipe.free_ms for pipe in self.pipes.values()], default=0))
 
     def heal(self) -> None:
         self.rates = {}

@@ -165,13 +165,14 @@ def _recover(world: World) -> int:
     began_ms, checks = world.now_ms, world.checks
     acked, answered = checks.acked, checks.answered
     goal = 0
-    while world.now_ms < began_ms + RECOVERY_MS:
+    end_ms = max(began_ms, world.network.find_backlog_end_ms()) + RECOVERY_MS
+    while world.now_ms < end_ms:
         world.run_until(world.now_ms + POLL_MS)
         if not goal and checks.acked > acked and checks.answered > answered:
             goal = checks.seen
         if goal and (reached := _reached(world)) is not None and reached >= goal:
             return world.now_ms - began_ms
-    raise Broken("no recovery", f"within {RECOVERY_MS} ms; goal {goal}; {_about(world)}")
+    raise Broken("no recovery", f"within {end_ms - began_ms} ms; goal {goal}; {_about(world)}")
 
 
 def _about(world: World) -> str:
