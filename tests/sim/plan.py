@@ -200,11 +200,14 @@ def _reached(world: World) -> int | None:
 
 def _drain(world: World) -> None:
     """Consumers finish what there is: whatever was acknowledged has to come to somebody."""
-    end_ms = world.now_ms + DRAIN_MS
+    limit_ms = DRAIN_MS
+    if any(host.machine.node.housekeeping._failed for host in world.primaries()):
+        limit_ms = housekeeping.FAILED_MS + RECOVERY_MS  # A command that has met a bug, such as an expiry, must wait.
+    end_ms = world.now_ms + limit_ms
     while (left := _left(world)) and world.now_ms < end_ms:
         world.run_until(world.now_ms + POLL_MS)
     if left:
-        raise Broken("not drained", f"{left} left after {DRAIN_MS} ms; {_about(world)}")
+        raise Broken("not drained", f"{left} left after {limit_ms} ms; {_about(world)}")
 
 
 def _left(world: World) -> str:
