@@ -1,6 +1,7 @@
 """Measures what Penstock costs apart from the jobs themselves: its starts, short calls, commands and idle processes.
 
-Penstock and its control take turns, each with two workers. The ratio is that of their median wall times.
+Penstock and its control run alternately, each with two workers. The ratio is Penstock's median wall time divided by the
+control's.
 """
 
 from __future__ import annotations

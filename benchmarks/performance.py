@@ -34,7 +34,7 @@ PEERS = "ardiq celery dask dask-jobqueue dramatiq hyperqueue joblib mpi4py mpich
 
 
 def describe_machine() -> str:
-    """Return the processor and the memory. Only Linux tells the processor's name."""
+    """Return the processor and the memory. The processor's name is available only on Linux."""
     path = Path("/proc/cpuinfo")
     lines = path.read_text().splitlines() if path.exists() else []
     names = [line.partition(":")[2].strip() for line in lines if line.startswith("model name")]

@@ -18,7 +18,8 @@ PERSISTENT = pika.BasicProperties(delivery_mode=2)
 class RabbitMq(Broker):
     name = "RabbitMQ, quorum queue"
     program = "rabbitmq-server"
-    version = "unknown"  # The server tells it. `rabbitmqctl` would leave an epmd that listens on all interfaces.
+    # The server reports its version later. Asking `rabbitmqctl` would leave an epmd that listens on all interfaces.
+    version = "unknown"
     durability = "on disk (fsync)"
 
     def __init__(self) -> None:
