@@ -70,8 +70,8 @@ def _rows(jobs: JobArray, target: str, counts: Counter[str]) -> Iterator[tuple[d
         note_retried(counts[RETRIED])
     for warning in filter(None, (table.missing, table.warning, table.cells.warning)):
         output.note(f"warning: {warning}")
-    if table.cells.note:
-        output.note(table.cells.note)
+    for note in filter(None, (table.note, table.cells.note)):
+        output.note(note)
 
 
 def _write(target: str, write: Callable[[BinaryIO], None], counts: Counter[str]) -> int:

@@ -49,6 +49,7 @@ class JobTable:
         self._left = self._total = sum(count for _, count in spans)
         self._missing: Counter[str] = Counter()  # the number of rows so far without a result, by status
         self._incomplete = 0  # the number of rows so far that lack some or all of their arguments
+        self._described = 0  # the number of rows so far that need the column job.call
         self._ended: set[int] | None = None  # the offsets of the jobs that have a stored outcome
         self._reading: InOrder | None = None
         self._outcomes: deque[JobOutcome] = deque()
@@ -71,6 +72,17 @@ class JobTable:
         return (
             f"{self._incomplete:,} of the rows lack some arguments. If they were too large to keep, raise the limit "
             f"for future jobs: penstock queue configure {self._queue} --max-kept-arguments 1MiB"
+        )
+
+    @property
+    def note(self) -> str:
+        """A note if some rows so far have a parameter that does not fit into a cell, or else an empty string."""
+        if not self._described:
+            return ""
+        return (
+            f"{self._described:,} of the rows have a parameter that is not a number or a short string, and job.call "
+            "may abbreviate it. If a value that you need has no column, pass it as an argument of its own, or "
+            "return it: {'rate': rate, 'loss': loss}"
         )
 
     def more(self) -> Steps[list[dict[str, Any]]]:
@@ -98,6 +110,7 @@ class JobTable:
             rows.append(_row(f"{self._queue}/{offset}", known.get(offset), outcome))
             if job := known.get(offset):
                 rows[-1][APPENDED] = _columns_of_call(job, self.cells.read(job, rows[-1]["result"]))
+                self._described += "job.call" in rows[-1][APPENDED]
             if decoders and offset in known:
                 rows[-1]["arguments"] = decoders.arguments(offset, known[offset].arguments)
             if outcome is None or not outcome._has_result or offset not in known:

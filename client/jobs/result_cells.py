@@ -16,7 +16,7 @@ COLUMNS_MAX: Final = 2_000  # A result with more items gives no cells.
 NESTED_MAX: Final = 32  # A dictionary or tuple inside a result gives cells if it has no more items.
 NAMED_MAX: Final = 5
 ADVICE: Final = (
-    "Only numbers and strings become cells, because reading other objects would run their code. Return a flat "
+    "Only numbers and strings become cells, up to two levels deep in small dictionaries and tuples. Return a flat "
     "dictionary such as {'loss': float(loss)}, or run the study's script again, which gets the stored objects"
 )
 
@@ -79,7 +79,8 @@ class ResultCells:
     def note(self) -> str:
         """A note if some parts of the results are objects in all rows, and so have no column. Else it is empty."""
         absent = {column for has_cells, columns in self._lacking if has_cells for column in columns} - self._filled
-        return f"there is no column for {_name(absent)}. {ADVICE}" if absent else ""
+        rows = sum(count for (_, columns), count in self._lacking.items() if columns & absent)
+        return f"there is no column for {_name(absent)}. This affects {rows:,} of the rows. {ADVICE}" if rows else ""
 
 
 def _name(columns: Set[str]) -> str:

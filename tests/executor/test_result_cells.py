@@ -83,7 +83,27 @@ def test_the_commands_lead_to_every_number_and_every_failure_of_a_study(desk):
     assert [row["result.residual"] for row in rows] == ["0.01", "0.0025", "", "", "0.5"]
     assert [row["job.call"] for row in rows] == ["", "", "", "", "solve(steps=2, grid=(8, 16))"]
     assert "warning: 1 of the finished rows gave no cell for result.residual." in saved.stderr
-    assert "there is no column for result.history." in saved.stderr
+    assert "there is no column for result.history. This affects 4 of the rows." in saved.stderr
     for words, has_hint in (["functions"], True), ([], True), (["--task", "other"], False):
         listed = desk.penstock("look", "study", "--", "job", "list", "--status", "failed", *words)
         assert ("--status dead" in listed.stderr) == has_hint
+
+
+@pytest.mark.slow
+def test_the_command_counts_the_rows_whose_parameters_are_only_described(desk):
+    desk.python("""
+        import numpy, penstock
+
+        def fit(settings):
+            return {"loss": 1.5}
+
+        with penstock.Executor.local("study", max_workers=1) as executor:
+            for settings in 0.25, "fast", numpy.array([0.25, 2]), {"seed": 1, "model": {"step": {"rate": 0.25}}}:
+                executor.submit(fit, settings).result()
+    """)
+    simple, every = (
+        desk.penstock("look", "study", "--", "job", "result", jobs, "--csv", "-").stderr
+        for jobs in ("functions/0-1", "functions/0-3")
+    )
+    assert "job.call" not in simple
+    assert "2 of the rows have a parameter that is not a number or a short string" in every
