@@ -4,6 +4,7 @@ It needs the programs `wine` and `micromamba`, and keeps about 1.5 GB in the vir
 """
 
 import csv
+import fcntl
 import json
 import os
 import shlex
@@ -103,7 +104,15 @@ def quietly(*words, **options):
 
 
 @pytest.fixture(scope="module")
-def wine():
+def wine_lock():
+    """Let parallel test processes take turns, because they share one installation and one Wine server."""
+    with KEPT.with_suffix(".lock").open("w") as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        yield
+
+
+@pytest.fixture(scope="module")
+def wine(wine_lock):
     """Install Python and Penstock for Windows, and yield the environment variables for Wine."""
     environment = os.environ | {
         "WINEPREFIX": str(KEPT / "wine"), "WINEDEBUG": "-all", "WINEDLLOVERRIDES": "mscoree,mshtml=",
