@@ -143,7 +143,7 @@ class JobDetails:
         lines: The latest lines of the job's log.
         dropped: The number of older log lines that were discarded.
         saved: The names of the steps and values that the job has saved for its next attempt.
-        error: The latest error, with the keys `type`, `message`, `traceback`, `rank` and `host`.
+        error: The latest error, with the keys `type`, `message`, `traceback` and `rank`.
         parents: The ids of the jobs that this job waits for, or waited for.
         key: The ordering key.
         task: The name of the task.
@@ -276,4 +276,5 @@ def _error(data: bytes | None) -> dict[str, Any] | None:
     value = values.unpack(data) if data else None
     if isinstance(value, dict):
         value.pop("arguments", None)  # drop the exception's packed arguments, which only executors need
+        value.pop("host", None)  # Programs may rely on the documented keys, and `runs` names the hosts.
     return value if isinstance(value, dict) or value is None else {"message": str(value)}

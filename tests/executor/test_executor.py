@@ -165,7 +165,7 @@ def test_other_exceptions_are_raised_as_job_failed(broker: Broker, client: penst
     (job,) = client.jobs(FUNCTIONS_QUEUE, status="dead")
     details = job.describe()
     assert (details.failures, details.reason) == (1, "Custom: no luck")
-    assert (details.error or {}).keys() == {"type", "message", "traceback", "rank", "host"}
+    assert (details.error or {}).keys() == {"type", "message", "traceback", "rank"}
 
 
 @pytest.mark.slow
