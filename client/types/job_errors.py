@@ -54,7 +54,7 @@ def fitted(error: Mapping[str, Any]) -> dict[str, Any]:
     if isinstance(fields["message"], str):
         fields["message"] = shortened(fields["message"], MESSAGE_MAX)
     taken = sum(len(data) for name in ("arguments", "pickle") if isinstance(data := fields.get(name), bytes))
-    if isinstance(fields["traceback"], str):
+    if isinstance(fields.get("traceback"), str):  # The error of a command has no traceback.
         fields["traceback"] = shortened(fields["traceback"], ERROR_MAX - MESSAGE_MAX - min(taken, 2 * ARGUMENTS_MAX))
     return fields
 

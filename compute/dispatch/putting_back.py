@@ -47,7 +47,8 @@ class PuttingBack:
         error = unpack(fault.error)
         if job.attempt - job.failures > PUT_BACK_MAX:
             message = f"the job was put back {PUT_BACK_MAX:,} times; the last time: {error['message']}"
-            return Fault(fault.place, pack_error(error["type"], message, error["rank"]), final=True)
+            packed = pack_error(error["type"], message, error["rank"], host=error.get("host"))
+            return Fault(fault.place, packed, final=True)
         if fault.delay_s is not None:
             return PutBack(fault.delay_s, error["message"])
         key = job.queue, job.offset, job.timestamp  # A queue that is created again repeats the offsets.

@@ -67,10 +67,13 @@ def pack_error(
     text: str = "",
     arguments: bytes | None = None,
     pickled: bytes | None = None,
+    *,
+    host: str | None = None,
 ) -> bytes:
+    """Return a packed error. `host` is where it happened: None means this host, and "" that the host is unknown."""
     text = text or f"{kind}: {shortened(message, MESSAGE_MAX)}\n"
     error = {"type": kind, "message": message, "traceback": text, "rank": rank, "arguments": arguments}
-    error["host"] = socket.gethostname()
+    error["host"] = socket.gethostname() if host is None else host
     return pack(fitted(error if pickled is None else error | {"pickle": pickled}))
 
 
@@ -83,6 +86,15 @@ def with_remark(error: bytes, remark: str) -> bytes:
     """Return a copy of a packed error, with `remark` appended to its message."""
     fields = unpack(error)
     return pack(fields | {"message": f"{fields['message']} ({remark})"})
+
+
+def with_killed_ranks(error: bytes, stacks: Stacks) -> bytes:
+    """Return a copy of one rank's packed error, whose traceback also shows where the other ranks were killed."""
+    fields = unpack(error)
+    if "traceback" not in fields:  # The error of a command has its output instead.
+        return error
+    text = fields["traceback"] + "The other ranks were still running, and were killed.\n"
+    return pack(fitted(fields | {"traceback": with_stacks(text, stacks)}))
 
 
 def worker_died(how: str, rank: int | None, stacks: Stacks = MappingProxyType({})) -> bytes:

@@ -231,17 +231,23 @@ def test_what_goes_wrong_on_another_host_of_a_pool_has_the_outcome_that_it_has_o
         killed.cancel()
 
         late = error_of(fails.options(time_limit="500ms").submit(desk.client, how="hang"))
-        assert "ran longer than its time limit of 0.5 s" in str(late)
+        assert "failed: Timeout: the job ran longer than its time limit of 0.5 s" in str(late)
         assert re.search(r"Rank 1 was here.*\n  File \".*wide.py\", line \d+ in fails", late.traceback)
 
         raised = error_of(fails.submit(desk.client, how="raise"))
-        assert str(raised).endswith("failed on rank 1: ValueError: not on n2")
+        assert str(raised).endswith("failed on rank 1 of n2: ValueError: not on n2")
         assert 'raise ValueError("not on n2")' in raised.traceback
         assert re.search(r"Rank 0 was here.*\n  File \".*wide.py\", line \d+ in fails", raised.traceback)
 
         crashed = error_of(fails.submit(desk.client, how="crash"))
+        assert "failed on rank 1 of n2: WorkerDied" in str(crashed)
         assert "MPI rank 1 on n2 was killed by SIGSEGV" in str(crashed)
         assert re.search(r"Rank 1 was here.*\n(  File .*\n)*  File \".*wide.py\", line \d+ in fails", crashed.traceback)
+
+        assert "failed on rank 1 of n2: WorkerDied" in str(error_of(fails.submit(desk.client, how="abort")))
+        command = error_of(fails.submit(desk.client, how="command"))
+        assert "failed on rank 1 of n2: CommandFailed" in str(command)
+        assert (command.exit_code, command.stderr) == (3, "no mesh")
 
 
 @pytest.mark.long

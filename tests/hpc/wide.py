@@ -36,6 +36,10 @@ def fails(comm: Any, how: str) -> None:
             raise ValueError("not on n2")
         if how == "crash":
             ctypes.string_at(0)
+        if how == "abort":
+            comm.Abort(3)
+        if how == "command":  # The result of another job can raise this error, which is sent without a traceback.
+            raise penstock.CommandFailed("the mesher has failed", exit_code=3, stderr="no mesh")
         time.sleep(600)
     comm.Barrier()
 
