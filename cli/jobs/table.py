@@ -70,7 +70,7 @@ def _rows(jobs: JobArray, target: str, counts: Counter[str]) -> Iterator[tuple[d
         note_retried(counts[RETRIED])
     for warning in filter(None, (table.missing, table.warning, table.cells.warning)):
         output.note(f"warning: {warning}")
-    for note in filter(None, (table.note, table.cells.note)):
+    for note in table.notes:
         output.note(note)
 
 

@@ -21,6 +21,7 @@ from .array_reading import ArrayReading, InOrder, ranges_of
 from .decoders import Decoders, rows_between
 from .keeping import missing_results
 from .outcomes import NOT_KEPT, JobOutcome
+from .parameter_gaps import ParameterGaps
 from .result_cells import ResultCells
 
 FIRST_COLUMNS: Final = ("id", "status", "error", "seconds", "host")
@@ -49,7 +50,7 @@ class JobTable:
         self._left = self._total = sum(count for _, count in spans)
         self._missing: Counter[str] = Counter()  # the number of rows so far without a result, by status
         self._incomplete = 0  # the number of rows so far that lack some or all of their arguments
-        self._described = 0  # the number of rows so far that need the column job.call
+        self._gaps = ParameterGaps()
         self._ended: set[int] | None = None  # the offsets of the jobs that have a stored outcome
         self._reading: InOrder | None = None
         self._outcomes: deque[JobOutcome] = deque()
@@ -75,15 +76,9 @@ class JobTable:
         )
 
     @property
-    def note(self) -> str:
-        """A note if some rows so far have a parameter that does not fit into a cell, or else an empty string."""
-        if not self._described:
-            return ""
-        return (
-            f"{self._described:,} of the rows have a parameter that is not a number or a short string, and job.call "
-            "may abbreviate it. If a value that you need has no column, pass it as an argument of its own, or "
-            "return it: {'rate': rate, 'loss': loss}"
-        )
+    def notes(self) -> list[str]:
+        """Notes about the parameters and the parts of results that have no cell in the rows so far."""
+        return [*filter(None, (*self._gaps.notes, self.cells.note))]
 
     def more(self) -> Steps[list[dict[str, Any]]]:
         """Return the next page of rows as dictionaries. Raises NotFound if a job never existed."""
@@ -110,7 +105,7 @@ class JobTable:
             rows.append(_row(f"{self._queue}/{offset}", known.get(offset), outcome))
             if job := known.get(offset):
                 rows[-1][APPENDED] = _columns_of_call(job, self.cells.read(job, rows[-1]["result"]))
-                self._described += "job.call" in rows[-1][APPENDED]
+                self._gaps.add(job, "job.call" in rows[-1][APPENDED])
             if decoders and offset in known:
                 rows[-1]["arguments"] = decoders.arguments(offset, known[offset].arguments)
             if outcome is None or not outcome._has_result or offset not in known:

@@ -73,16 +73,19 @@ class ResultCells:
                 holes |= columns & self._filled if has_cells else self._filled
         if not rows:
             return ""
-        return f"{rows:,} of the finished rows gave no cell for {_name(holes) or 'their result'}. {ADVICE}"
+        return f"{rows:,} of the finished rows gave no cell for {name_columns(holes) or 'their result'}. {ADVICE}"
 
     @property
     def note(self) -> str:
         """A note if some parts of the results are objects in all rows, and so have no column. Else it is empty."""
         absent = {column for has_cells, columns in self._lacking if has_cells for column in columns} - self._filled
         rows = sum(count for (_, columns), count in self._lacking.items() if columns & absent)
-        return f"there is no column for {_name(absent)}. This affects {rows:,} of the rows. {ADVICE}" if rows else ""
+        if not rows:
+            return ""
+        return f"there is no column for {name_columns(absent)}. This affects {rows:,} of the rows. {ADVICE}"
 
 
-def _name(columns: Set[str]) -> str:
+def name_columns(columns: Set[str]) -> str:
+    """Return the first few columns as a list for a message."""
     more = f" and {len(columns) - NAMED_MAX:,} more" if len(columns) > NAMED_MAX else ""
     return ", ".join(sorted(columns)[:NAMED_MAX]) + more

@@ -90,20 +90,24 @@ def test_the_commands_lead_to_every_number_and_every_failure_of_a_study(desk):
 
 
 @pytest.mark.slow
-def test_the_command_counts_the_rows_whose_parameters_are_only_described(desk):
+def test_the_command_counts_the_rows_whose_parameters_have_no_cell(desk):
     desk.python("""
         import numpy, penstock
 
-        def fit(settings):
+        def fit(settings, seed=1):
             return {"loss": 1.5}
 
         with penstock.Executor.local("study", max_workers=1) as executor:
-            for settings in 0.25, "fast", numpy.array([0.25, 2]), {"seed": 1, "model": {"step": {"rate": 0.25}}}:
+            executor.submit(abs, -1).result()
+            executor.submit(fit, 0.25, 5).result()
+            for settings in 0.25, "fast", numpy.array([0.25, 2]), {"size": 1, "model": {"step": {"rate": 0.25}}}:
                 executor.submit(fit, settings).result()
     """)
-    simple, every = (
-        desk.penstock("look", "study", "--", "job", "result", jobs, "--csv", "-").stderr
-        for jobs in ("functions/0-1", "functions/0-3")
+    complete, defaults, described = (
+        desk.penstock("look", "study", "--", "job", "result", f"functions/{jobs}", "--csv", "-").stderr
+        for jobs in ("0-1", "0-3", "0-5")
     )
-    assert "job.call" not in simple
-    assert "2 of the rows have a parameter that is not a number or a short string" in every
+    assert "of the rows" not in complete
+    assert "there is no cell for seed in 2 of the rows" in defaults
+    assert "job.call" not in defaults
+    assert "in 2 of the rows, a parameter is not a number or a short string" in described

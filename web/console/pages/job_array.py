@@ -176,7 +176,7 @@ async def save(request: Request) -> Response:
 
     name = id.replace("/", "-")[:NAME_MAX]
     headers = {"Content-Disposition": f'attachment; filename="{name}.csv"'}
-    if warning := "; ".join(filter(None, (table.missing, table.cells.warning, table.note, table.cells.note))):
+    if warning := "; ".join(filter(None, (table.missing, table.cells.warning, *table.notes))):
         headers["Penstock-Warning"] = warning.encode("unicode_escape").decode()  # It names the keys of results.
     return StreamingResponse(text(), media_type="text/csv", headers=headers)
 

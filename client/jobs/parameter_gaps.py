@@ -1,0 +1,44 @@
+"""Reports the parameters of an executor's calls that have no cell in a table."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+
+from ..types.job_search import JobRow
+from .result_cells import name_columns
+
+
+class ParameterGaps:
+    """The gaps in the parameter columns of one table."""
+
+    def __init__(self) -> None:
+        self._described = 0
+        # For each function, this counts the rows by the parameters for which they have a cell.
+        self._rows: defaultdict[str, Counter[frozenset[str]]] = defaultdict(Counter)
+
+    def add(self, job: JobRow, is_described: bool) -> None:
+        """Count the next row. `is_described` means that the row needs the column `job.call`."""
+        self._described += is_described
+        if job.call:
+            self._rows[job.call.partition("(")[0]][frozenset(job.parameters or ())] += 1
+
+    @property
+    def notes(self) -> list[str]:
+        """A note for each kind of gap that the rows have so far."""
+        notes, rows, holes = [], 0, set[str]()
+        for counts in self._rows.values():
+            every = set[str]().union(*counts)
+            rows += sum(count for names, count in counts.items() if names != every)
+            holes |= every - every.intersection(*counts)
+        if rows:
+            notes.append(
+                f"there is no cell for {name_columns(holes)} in {rows:,} of the rows, although other calls of the same "
+                "function have one. Default values get no cell, so pass such a parameter in every call"
+            )
+        if self._described:
+            notes.append(
+                f"in {self._described:,} of the rows, a parameter is not a number or a short string, and job.call may "
+                "abbreviate it. If a value that you need has no column, pass it as an argument of its own, or "
+                "return it: {'rate': rate, 'loss': loss}"
+            )
+        return notes
