@@ -275,6 +275,8 @@ def _events(world: World, sentence: str) -> list[str]:
 
 def _stay_calm(world: World) -> None:
     """Nothing is wrong any more: nobody may disturb the primary, a removed node least of all (rule 5)."""
+    if world.transfer_arrival_ms >= world.now_ms:  # A transfer from the storm may still cause its election (rule 8).
+        world.run_until(world.transfer_arrival_ms + CALM_MS)
     terms = max(host.term for host in world.primaries()) if world.primaries() else 0
     world.is_calm = True
     world.run_until(world.now_ms + CALM_MS)

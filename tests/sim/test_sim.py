@@ -19,6 +19,13 @@ def test_the_same_seed_is_the_same_world() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.long
+def test_a_transfer_that_waited_behind_a_snapshot_causes_one_election():
+    outcome = run(36301314)
+    assert (outcome.fault, outcome.terms) == (None, 2), outcome.story
+
+
+@pytest.mark.slow
 def test_survivors_outlast_thinning() -> None:
     outcome = run(0, "survivors")
     assert outcome.fault is None, f"\n{outcome.story}\n{outcome.fault}"

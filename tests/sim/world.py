@@ -14,7 +14,7 @@ from penstock.broker.storage.data_folder import StartError
 from penstock.broker.storage.rows import CorruptRow
 from penstock.peers.entry import CorruptEntry
 from penstock.peers.raft.core import Timing
-from penstock.peers.raft.messages import RaftMessage
+from penstock.peers.raft.messages import RaftMessage, TimeoutNow
 from penstock.peers.transport.messages import DiskReport
 from penstock.peers.transport.transfers import Way
 
@@ -55,6 +55,7 @@ class World(Timeline):
         self.pace_ms = 100  # of each client
         self.is_ending = False  # clients finish what there is, and begin nothing new
         self.is_calm = False  # operators restart nobody: the primary has to stay
+        self.transfer_arrival_ms = 0  # This is when the last request to take over the primary's role arrives.
         self.crash_chance = 0.0  # at each boundary of a turn
         self.tear_chance = 0.0  # that a crash in a write leaves a part of it
         self.restart_ms = 1000
@@ -219,6 +220,8 @@ class World(Timeline):
         arrivals = self.network.arrivals(host.node, other.node, broadcast, self.now_ms, message)
         self.note(host.node, "sends" if arrivals else "sends (lost)", (f"to {other.node}", message))
         assert host.machine is not None
+        if type(message) is TimeoutNow:
+            self.transfer_arrival_ms = max([self.transfer_arrival_ms, *arrivals])
         for at_ms in arrivals:
             self.at(at_ms, self._arrive, host.node, other, message, host.machine.wires.identities.own, broadcast)
         if self.network.rates and (pipe := self.network.pipes.get((host.node, other.node, broadcast))):
