@@ -15,6 +15,7 @@ from ...protocol.reuse import INPUTS, SAVED_TYPES
 from ...protocol.runs import SHARED, Run
 from .calls import called_in
 from .headers import trace_id
+from .job_errors import HOST_KEY
 from .job_ids import array_id
 from .older_pickles import load_older_pickles
 
@@ -276,5 +277,5 @@ def _error(data: bytes | None) -> dict[str, Any] | None:
     value = values.unpack(data) if data else None
     if isinstance(value, dict):
         value.pop("arguments", None)  # drop the exception's packed arguments, which only executors need
-        value.pop("host", None)  # Programs may rely on the documented keys, and `runs` names the hosts.
+        value.pop(HOST_KEY, None)  # Programs may rely on the documented keys, and `runs` names the hosts.
     return value if isinstance(value, dict) or value is None else {"message": str(value)}

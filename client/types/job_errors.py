@@ -29,6 +29,7 @@ ARGUMENT_MAX = 2_000  # each exception argument is cut to this many bytes if all
 INITIALIZER_FAILED = "InitializerFailed"
 # The name under which a call saves the pickle of a large exception. The pickle in its error then ends with this name.
 SAVED_ERROR = "penstock.exception"
+HOST_KEY = "penstock.host"  # Pools name the failing host under this key. An application may use "host" itself.
 _PICKLE = "__penstock_pickle__"  # the attribute in which an exception carries its own pickle
 
 
@@ -196,7 +197,7 @@ def reason_of(error: BaseException | Mapping[str, Any] | str) -> str:
 def other_host_in(data: bytes | None) -> str:
     """Return the host that a packed error comes from, or "" if that is unknown or this host."""
     error = values.unpack(data) if data else None
-    host = str(error.get("host") or "") if isinstance(error, Mapping) else ""
+    host = str(error.get(HOST_KEY) or "") if isinstance(error, Mapping) else ""
     return "" if host == socket.gethostname() else host
 
 

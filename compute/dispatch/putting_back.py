@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 from typing import Final, NamedTuple
 
+from ...client.types.job_errors import HOST_KEY
 from ...common.units import duration_text
 from ..protocol.frames import Fault, unpack
 from ..protocol.job_errors import pack_error, with_remark
@@ -47,7 +48,7 @@ class PuttingBack:
         error = unpack(fault.error)
         if job.attempt - job.failures > PUT_BACK_MAX:
             message = f"the job was put back {PUT_BACK_MAX:,} times; the last time: {error['message']}"
-            packed = pack_error(error["type"], message, error["rank"], host=error.get("host"))
+            packed = pack_error(error["type"], message, error["rank"], host=error.get(HOST_KEY))
             return Fault(fault.place, packed, final=True)
         if fault.delay_s is not None:
             return PutBack(fault.delay_s, error["message"])

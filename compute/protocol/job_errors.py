@@ -13,7 +13,7 @@ from pathlib import Path
 from types import FrameType, MappingProxyType, TracebackType
 
 from ...client.jobs.commands import OUTPUT_MAX
-from ...client.types.job_errors import MESSAGE_MAX, arguments_of, fitted, pickle_of, shortened, words_of
+from ...client.types.job_errors import HOST_KEY, MESSAGE_MAX, arguments_of, fitted, pickle_of, shortened, words_of
 from ...common.errors import CommandFailed, PenstockError
 from ..calls.import_faults import missing_module_hint
 from .frames import pack, unpack
@@ -57,7 +57,7 @@ def _pack_command(error: CommandFailed, rank: int) -> bytes:
     """Return the packed error for a failed command, with the command's output instead of a traceback."""
     outputs = {name: shortened(getattr(error, name), OUTPUT_MAX) for name in ("stdout", "stderr")}
     fields = {"type": error.code, "message": shortened(error.message, MESSAGE_MAX), "rank": rank}
-    return pack({**fields, "host": socket.gethostname(), "command": {"exit_code": error.exit_code, **outputs}})
+    return pack({**fields, HOST_KEY: socket.gethostname(), "command": {"exit_code": error.exit_code, **outputs}})
 
 
 def pack_error(
@@ -73,7 +73,7 @@ def pack_error(
     """Return a packed error. `host` is where it happened: None means this host, and "" that the host is unknown."""
     text = text or f"{kind}: {shortened(message, MESSAGE_MAX)}\n"
     error = {"type": kind, "message": message, "traceback": text, "rank": rank, "arguments": arguments}
-    error["host"] = socket.gethostname() if host is None else host
+    error[HOST_KEY] = socket.gethostname() if host is None else host
     return pack(fitted(error if pickled is None else error | {"pickle": pickled}))
 
 

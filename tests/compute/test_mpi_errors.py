@@ -40,13 +40,13 @@ def test_a_crash_names_the_host_of_its_rank(stage):
 
 def test_an_abort_names_the_host_of_its_rank(stage):
     stage.mpi.note_abort(stage.ranks, Frame(Kind.ABORTED, rank=1, payload=pack([3, False])))
-    assert unpack(end_ranks(stage, 0))["host"] == "second.example"
+    assert unpack(end_ranks(stage, 0))["penstock.host"] == "second.example"
 
 
 @pytest.mark.parametrize(("hosts", "named"), [(["a", "b"], ""), ([], socket.gethostname())], ids=["several", "one"])
 def test_a_time_limit_names_a_host_only_if_the_pool_has_no_other(stage, hosts, named):
     stage.dispatcher.set_hosts(hosts)
-    assert unpack(end_ranks(stage, is_overdue=True))["host"] == named
+    assert unpack(end_ranks(stage, is_overdue=True))["penstock.host"] == named
 
 
 def test_an_exception_keeps_its_host_when_the_other_ranks_are_killed(stage):
