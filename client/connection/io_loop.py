@@ -171,7 +171,7 @@ class IoLoop:
 
     def _look_at_flow(self, socket: NodeSocket, now_ms: int) -> None:
         counts, flow = socket.count_bytes(), self._flow
-        self._session.transfers.has_counters = counts is not None
+        self._session._transfers.has_counters = counts is not None
         flow.look(counts or ByteCounts(), now_ms)
         if flow.is_arriving or flow.is_leaving:
             self._session.note_movement(flow.since_ms, now_ms)

@@ -111,7 +111,7 @@ class Session:
         self._hello = dict(hello)
         self._retry_for_ms = retry_for_ms
         self._window = Window()
-        self.transfers = Transfers()
+        self._transfers = Transfers()
         self._asks_progress = True  # False for a node before 0.7.0, which refuses a hello that asks for notices.
         self.outstanding = self._window.outstanding  # requests that were sent and have no reply, by sequence number
         self._retry_ms = now_ms
@@ -205,7 +205,7 @@ class Session:
     def note_movement(self, since_ms: int, now_ms: int) -> None:
         """Handle the news that data has crossed the connection in bulk at some time after `since_ms`."""
         self._failure_detector.note_movement(since_ms)
-        self.transfers.note_movement(since_ms, now_ms)
+        self._transfers.note_movement(since_ms, now_ms)
 
     def disconnected(self, now_ms: int, why: str) -> None:
         """Handle a connection that was lost or could not be made."""
@@ -249,7 +249,7 @@ class Session:
                 self.revision = int(body.get("revision", self.revision))
                 self._learn(body, now_ms)
             return  # the message answers no outstanding request: it is a reply to `hello` or a ping, or a duplicate
-        self.transfers.answered_ms, self.transfers.answered_asked_ms = now_ms, request.asked_ms
+        self._transfers.answered_ms, self._transfers.answered_asked_ms = now_ms, request.asked_ms
         if status == "ok":
             self._failure_detector.answered(now_ms)
             if self._node_selection.failing_ms is not None:
@@ -315,7 +315,7 @@ class Session:
 
     def _note_break(self, now_ms: int) -> None:
         if self.state is READY:
-            self.transfers.note_break(self.endpoint, self.outstanding.values(), now_ms)
+            self._transfers.note_break(self.endpoint, self.outstanding.values(), now_ms)
 
     def _drop(self, now_ms: int, silent: bool = False) -> None:
         was_ready = self.state is State.READY
@@ -386,7 +386,7 @@ class Session:
         self.state = State.READY
         self._sent_ms = now_ms
         self._unserved = None
-        for request, hopeless in self.transfers.take_hopeless(self.endpoint):
+        for request, hopeless in self._transfers.take_hopeless(self.endpoint):
             if self.outstanding.get(request.sequence) is request and not 0 < request.sequence <= last:
                 self._give_up(request, hopeless)
         for request in self._window.outstanding.values():
@@ -443,7 +443,7 @@ class Session:
         if self.state is READY:
             self.note_movement(now_ms, now_ms)
             if request is not None:
-                self.transfers.note_reply(request, int(notice["bytes"]))
+                self._transfers.note_reply(request, int(notice["bytes"]))
                 request.announce(notice)
 
     def _finish(self, request: Request, error: PenstockError) -> None:
@@ -522,8 +522,8 @@ class Session:
     def _tick_ready(self, now_ms: int) -> None:
         if now_ms - self._sent_ms >= self.timeout_ms // 3 or now_ms >= self._learn_ms:
             self._probe(now_ms)
-        grace_ms = self.transfers.compute_grace(self.outstanding.values())
-        if now_ms > self.transfers.extend(self._window.expected_since_ms(now_ms, parked=True), DROPPED_MS + grace_ms):
+        grace_ms = self._transfers.compute_grace(self.outstanding.values())
+        if now_ms > self._transfers.extend(self._window.expected_since_ms(now_ms, parked=True), DROPPED_MS + grace_ms):
             # Drop the connection, because reconnecting sends all outstanding requests again.
             self.disconnected(now_ms, f"{self.endpoint} left a request unanswered")
             return
@@ -547,10 +547,10 @@ class Session:
 
     def _end_timed(self, now_ms: int) -> None:
         late = [r for r in self._window.timed if r.deadline_ms is not None and now_ms >= r.deadline_ms]
-        grace_ms = self.transfers.compute_grace(self.outstanding.values()) if late else 0
+        grace_ms = self._transfers.compute_grace(self.outstanding.values()) if late else 0
         for request in late:
             if request.patience_ms and self.state is READY:
-                later_ms = self.transfers.extend(request.asked_ms + request.wait_ms, request.patience_ms + grace_ms)
+                later_ms = self._transfers.extend(request.asked_ms + request.wait_ms, request.patience_ms + grace_ms)
                 request.deadline_ms = min(later_ms, request.last_ms or NEVER_MS)
                 if request.deadline_ms > now_ms:
                     continue

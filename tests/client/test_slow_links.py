@@ -104,7 +104,7 @@ def test_a_notice_does_not_extend_a_login(script):
 
 @pytest.mark.parametrize("is_reply", [False, True])
 def test_without_counters_the_wait_grows_with_the_size_and_with_each_failure(script, is_reply):
-    script.session.transfers.has_counters = False
+    script.session._transfers.has_counters = False
     request, waits = ask(script, "pull" if is_reply else "append", 0 if is_reply else 4 * MIB), []
     while not request.done and len(waits) < 9:
         if is_reply:
