@@ -68,7 +68,7 @@ def _rows(jobs: JobArray, target: str, counts: Counter[str]) -> Iterator[tuple[d
         raise NotFound(f"the results of all these jobs have expired, so {target} stays as it is", hint)
     if counts[RETRIED]:
         note_retried(counts[RETRIED])
-    for warning in filter(None, (table.missing, table.warning, table.cells.warning)):
+    for warning in table.warnings:
         output.note(f"warning: {warning}")
     for note in table.notes:
         output.note(note)

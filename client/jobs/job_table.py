@@ -37,7 +37,7 @@ class JobTable:
     """A reader that returns a table row for each job of an array, in array order and page by page.
 
     Unfinished jobs also get a row. `is_repeated` means that the array may contain a job twice. Without `decoders`,
-    the rows have plain values.
+    the rows have plain values. After the last page, the caller must show `warnings` and `notes` to the user.
     """
 
     def __init__(self, queue: str, spans: list[Span], is_repeated: bool, decoders: Decoders | None = None) -> None:
@@ -54,31 +54,27 @@ class JobTable:
         self._ended: set[int] | None = None  # the offsets of the jobs that have a stored outcome
         self._reading: InOrder | None = None
         self._outcomes: deque[JobOutcome] = deque()
-        self.cells = ResultCells()
+        self._cells = ResultCells()
 
     @property
     def over(self) -> bool:
         return not self._left
 
     @property
-    def missing(self) -> str:
-        """A warning if some rows so far lack a result, or else an empty string."""
-        return missing_results(self._queue, self._missing, self._total)
-
-    @property
-    def warning(self) -> str:
-        """A warning if some rows so far lack arguments, or else an empty string."""
-        if not self._incomplete:
-            return ""
-        return (
-            f"{self._incomplete:,} of the rows lack some arguments. If they were too large to keep, raise the limit "
-            f"for future jobs: penstock queue configure {self._queue} --max-kept-arguments 1MiB"
-        )
+    def warnings(self) -> list[str]:
+        """Warnings about the results and arguments that the rows so far lack."""
+        found = [missing_results(self._queue, self._missing, self._total)]
+        if self._incomplete:
+            found.append(
+                f"{self._incomplete:,} of the rows lack some arguments. If they were too large to keep, raise the "
+                f"limit for future jobs: penstock queue configure {self._queue} --max-kept-arguments 1MiB"
+            )
+        return [*filter(None, (*found, self._cells.warning))]
 
     @property
     def notes(self) -> list[str]:
         """Notes about the parameters and the parts of results that have no cell in the rows so far."""
-        return [*filter(None, (*self._gaps.notes, self.cells.note))]
+        return [*filter(None, (*self._gaps.notes, self._cells.note))]
 
     def more(self) -> Steps[list[dict[str, Any]]]:
         """Return the next page of rows as dictionaries. Raises NotFound if a job never existed."""
@@ -104,7 +100,7 @@ class JobTable:
                 outcome._unpack = partial(decoders.result, offset) if decoders else None
             rows.append(_row(f"{self._queue}/{offset}", known.get(offset), outcome))
             if job := known.get(offset):
-                rows[-1][APPENDED] = _columns_of_call(job, self.cells.read(job, rows[-1]["result"]))
+                rows[-1][APPENDED] = _columns_of_call(job, self._cells.read(job, rows[-1]["result"]))
                 self._gaps.add(job, "job.call" in rows[-1][APPENDED])
             if decoders and offset in known:
                 rows[-1]["arguments"] = decoders.arguments(offset, known[offset].arguments)

@@ -86,6 +86,6 @@ class ResultCells:
 
 
 def name_columns(columns: Set[str]) -> str:
-    """Return the first few columns as a list for a message."""
+    """Return the names of the first few columns, separated by commas."""
     more = f" and {len(columns) - NAMED_MAX:,} more" if len(columns) > NAMED_MAX else ""
     return ", ".join(sorted(columns)[:NAMED_MAX]) + more

@@ -22,8 +22,11 @@ NAMED_MAX: Final = 20_000  # In a larger study, only the jobs in the tables are 
 
 def read_calls(
     queue: str, spans: Sequence[Span], listed: Iterable[int]
-) -> Steps[tuple[dict[int, str], list[dict[str, Any]]]]:
-    """Return the calls by offset, and a row for each function. Of the jobs of tasks, only the `listed` are read."""
+) -> Steps[tuple[dict[int, str], list[dict[str, Any]], bool]]:
+    """Return the calls by offset, a row for each function, and whether an executor has made a `listed` call.
+
+    Of the jobs of tasks, only the `listed` are read.
+    """
     named, rows = dict[int, JobRow](), dict[int, JobRow]()
     with suppress(PermissionDenied):  # The user may see statistics, but not the jobs.
         for offset in listed:
@@ -36,7 +39,7 @@ def read_calls(
         if not row.retried_as:
             groups.setdefault((row.call or row.task or "").partition("(")[0], []).append(row)
     calls = {offset: text for offset, row in (rows | named).items() if (text := row.call or _call_of_task(row))}
-    return calls, [_sum_up(name, some) for name, some in groups.items()]
+    return calls, [_sum_up(name, some) for name, some in groups.items()], any(row.call for row in named.values())
 
 
 def _call_of_task(row: JobRow) -> str:

@@ -123,6 +123,7 @@ class Summary:
         self.progress = 0.0  # The sum of the progress that the running jobs have reported.
         self.calls: dict[int, str] = {}  # What some or all of the jobs have called, by offset.
         self.functions: list[dict[str, Any]] = []  # The statuses and times of each function of an executor.
+        self.is_from_executor = False
         self._pools: dict[str, _Pool] = {}
         self._running: list[tuple[float, float | None]] = []
 
@@ -140,7 +141,7 @@ class Summary:
         listed = {it.offset for it in (*self.slowest.jobs(), *self.largest.jobs())}
         listed |= {self.examples[kind][0] for kind, _ in self.errors.most_common(TOP)}
         whole = distinct([*spans, *((retry, count) for _, count, retry in self.retries)])
-        self.calls, self.functions = yield from read_calls(self.queue, whole, listed)
+        self.calls, self.functions, self.is_from_executor = yield from read_calls(self.queue, whole, listed)
         return self
 
     def add(self, part: Part) -> None:

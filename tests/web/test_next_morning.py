@@ -97,6 +97,10 @@ def test_the_console_says_what_has_happened(night, browser, tmp_path):  # noqa: 
         page.goto(f"{link[1]}/jobs/functions/0-8")
         assert page.locator("#slowest code").first.inner_text() == CALL(273.1)
         check_table(page.request.get(f"{link[1]}/jobs/functions/0-8/table.csv").text())
+        command = page.inner_text("[data-key=cells] pre").replace("study.csv", "-")
+        saved = run(*PENSTOCK, *shlex.split(command)[1:])
+        check_table(saved.stdout)
+        assert "1 of the finished rows gave no cell" in saved.stderr
         page.click("#functions >> text=anneal")
         page.locator("tr", has_text=CALL(500.0)).locator("a").click()
         check_debugger(page.inner_text("[data-key=debug] pre"))

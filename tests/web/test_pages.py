@@ -293,6 +293,7 @@ def test_the_table_of_an_array_is_saved(web: TestClient, study: penstock.Client)
     assert answer.headers["content-disposition"] == 'attachment; filename="study.a-86-88.csv"'
     assert answer.headers["penstock-warning"] == "1 of 3 jobs has no result: 1 dead"
     assert "incomplete, because 1 of 3 jobs has no result: 1 dead" in page(web, "/jobs/study.a/86-88")
+    assert "The CSV file may lack" not in page(web, "/jobs/study.a/86-88")  # Only executors leave such gaps.
     rows = [*csv.DictReader(answer.text.removeprefix("\ufeff").splitlines())]
     assert [(row["id"], row["status"], row["result"]) for row in rows] == [
         ("study.a/86", "done", "86"),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shlex
 from bisect import bisect_right
 from collections import Counter
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
@@ -22,6 +23,7 @@ from ....client.types.job_ids import Span, array_id, distinct, parse_array_id, p
 from ....client.types.job_search import JobRow
 from ....common.errors import InvalidArgument, NotFound, ProtocolError
 from ....common.spreadsheets.csv_writer import Spreadsheet
+from ....common.suggestions import as_typed
 from ....protocol.job_status import RETRIED, UNFINISHED, JobStatus
 from ....protocol.queue_options import QUEUE
 from ..page import Done, action, confirm, in_background, page, router, view_of
@@ -38,7 +40,8 @@ LINES: Final = 500  # The number of CSV lines to send in one chunk.
 
 @page("/jobs/{queue}/{parts}", "job_array.html")
 async def job_array(view: View, queue: str, parts: str) -> dict[str, Any]:
-    _, spans = parse_array_id(f"{queue}/{parts}")
+    id = f"{queue}/{parts}"
+    _, spans = parse_array_id(id)
     total, last = sum(count for _, count in spans), max(map(sum, spans)) - 1
     info = await view.described(queue, QUEUE)
     # The cached info may be stale, so ask the broker again before failing.
@@ -72,9 +75,11 @@ async def job_array(view: View, queue: str, parts: str) -> dict[str, Any]:
         hint = f"upgrade it; `penstock job list {queue}` shows the jobs"
         raise InvalidArgument("this node is of an earlier release, which cannot show several jobs", hint) from error
     missing = {status: count for status, count in counts.items() if count and status not in (JobStatus.DONE, RETRIED)}
+    has_retries = bool(retries or counts[RETRIED])
+    command = f"penstock job result {shlex.quote(id)}{' --latest' if has_retries else ''} --csv study.csv"
     return {
         "queue": queue,
-        "id": f"{queue}/{parts}",
+        "id": id,
         "total": total,
         "size": size,
         "spans": ",".join(f"{first}-{first + count - 1}" for first, count in spans),
@@ -83,7 +88,8 @@ async def job_array(view: View, queue: str, parts: str) -> dict[str, Any]:
         "counts": counts,
         "missing": missing_results(queue, missing, total),
         "dead": counts[JobStatus.DEAD],
-        "retried": bool(retries or counts[RETRIED]),
+        "retried": has_retries,
+        "csv_command": as_typed(command) if study is not None and study.summary.is_from_executor else "",
         "statistics": "" if study is None else study.html,
         "is_reading": is_reading and study is None,
         "unfinished": sum(counts[status] for status in UNFINISHED),
@@ -176,7 +182,7 @@ async def save(request: Request) -> Response:
 
     name = id.replace("/", "-")[:NAME_MAX]
     headers = {"Content-Disposition": f'attachment; filename="{name}.csv"'}
-    if warning := "; ".join(filter(None, (table.missing, table.cells.warning, *table.notes))):
+    if warning := "; ".join(table.warnings + table.notes):
         headers["Penstock-Warning"] = warning.encode("unicode_escape").decode()  # It names the keys of results.
     return StreamingResponse(text(), media_type="text/csv", headers=headers)
 
