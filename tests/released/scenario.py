@@ -53,6 +53,7 @@ def scenario() -> Iterator[Promise]:
                     _notices(recorder, requests)
                     _spreadsheet(recorder, Path(home))
                     _records_and_reruns(recorder, requests, Path(home))
+                    _drain_pool(recorder, requests)
             _study_directory(recorder, Path(home))
         if recorder.knows("login"):  # the first release had no users
             with daemons.PrivateDaemon("[security]\nauth = true\n", Path(home) / "secure") as daemon:
@@ -392,6 +393,15 @@ def _records_and_reruns(recorder: Recorder, requests: Requests, home: Path) -> N
     ):
         recorder.request(requests, op, counted=False, **args)
     recorder.request(requests, "job_rerun", queue="sums", offset=2, cores=1)
+
+
+def _drain_pool(recorder: Recorder, requests: Requests) -> None:
+    """Drain and resume the pool of the queue sums, which has stopped."""
+    for word in ("drain", "resume"):
+        for name in ("adders", "nobody"):
+            recorder.command(f"pool {word} {name}")
+    for op in ("pool_drain", "pool_resume"):
+        recorder.request(requests, op, pool="adders")
 
 
 def _study_directory(recorder: Recorder, home: Path) -> None:

@@ -31,6 +31,7 @@ def fill(client: Any, endpoint: str, token: str | None, has_checkpoint: bool) ->
             long_life.fill(client)
         if penstock.__version__ not in ("0.4.0", "0.5.0", "0.6.0"):
             started_jobs.fill(client)
+            studies.drain_pool(client)
     content.fill(client)
     if has_checkpoint:
         client.snapshot_node()

@@ -46,6 +46,11 @@ def fill(client: Any, variables: Mapping[str, str]) -> None:
     _ask_for_notices(client)
 
 
+def drain_pool(client: Any) -> None:
+    """Drain the pool that `fill` has used. Releases can do that since 0.7.0."""
+    client._run(ask("pool_drain", pool="earlier"))
+
+
 def read(client: Any) -> dict[str, Any]:
     """Return what `reading.read_everything` leaves out. The bundles and run records are part of its result."""
     return {

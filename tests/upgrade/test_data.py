@@ -18,10 +18,11 @@ from penstock.broker.storage.store import Store
 from penstock.cli.commands.transfer import as_json
 from penstock.cli.files.records import Importer
 from penstock.cli.local.private_daemon import PrivateDaemon
+from penstock.client.connection.operations import ask
 
 from . import arrays, content, keep, large_values, long_life, old_client, reading
 from .keep import Kept, unpack
-from .old_release import FIFTH, NEXT, PREVIEW, RELEASES, SIXTH
+from .old_release import FIFTH, PREVIEW, RELEASES, SEVENTH, SIXTH
 
 pytestmark = pytest.mark.slow
 ACKED = (
@@ -29,7 +30,7 @@ ACKED = (
     "status by itself",
     "result",
 )  # of acked jobs: releases called them expired as long as the log had them
-FOLDERS = [(version, how) for version in (*RELEASES, NEXT) for how in keep.FOLDERS]
+FOLDERS = [(version, how) for version in RELEASES for how in keep.FOLDERS]
 
 
 @pytest.fixture(params=FOLDERS, ids="-".join)
@@ -90,7 +91,7 @@ def test_everything_is_sound_and_can_be_exported(kept: Kept, tmp_path: Path) -> 
 
 @pytest.mark.long_except("0.5.0-stopped", "0.5.0-logged", "0.6.0-killed")
 @pytest.mark.parametrize(
-    "kept", [(version, how) for version in (FIFTH, SIXTH) for how in keep.FOLDERS], ids="-".join, indirect=True
+    "kept", [(version, how) for version in (FIFTH, SIXTH, SEVENTH) for how in keep.FOLDERS], ids="-".join, indirect=True
 )
 def test_an_unfinished_array_keeps_its_results_and_a_job_keeps_its_large_value(
     kept: Kept, daemon: PrivateDaemon
@@ -100,6 +101,15 @@ def test_an_unfinished_array_keeps_its_results_and_a_job_keeps_its_large_value(
         large_values.check(client)
         if kept.version != FIFTH:
             long_life.check(client)
+
+
+@pytest.mark.long_except("killed")
+@pytest.mark.parametrize("kept", [(SEVENTH, how) for how in keep.FOLDERS], ids="-".join, indirect=True)
+def test_a_drained_pool_stays_drained_until_it_is_resumed(kept, daemon):
+    with client_of(kept, daemon) as client:
+        assert client._run(ask("pool_resume", pool="earlier"))["queues"] == ("scaled",)
+        with pytest.raises(penstock.NotFound, match="nothing is drained"):
+            client._run(ask("pool_resume", pool="earlier"))
 
 
 def test_rule_31_sessions_still_know_their_answers(kept: Kept, tmp_path: Path) -> None:
