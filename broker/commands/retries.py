@@ -69,6 +69,15 @@ def is_isolated(queue: Queue, group: Group, piece: Piece) -> bool:
     return deaths == DEATHS_MAX or (max_failures is not None and deaths >= max_failures - 1)
 
 
+def find_last_attempts(queue: Queue, span: Span) -> Iterator[Span]:
+    """Yield the parts of a range of messages that become dead letters at their next failure."""
+    for each in _by_properties(queue, [span]):
+        for part, properties in _with_task_options(queue, *each):
+            max_failures = retry_policy(queue.options, properties).max_failures
+            if max_failures is not None and part.failures + 1 >= max_failures:
+                yield part
+
+
 def fail(
     state: State, queue: Queue, group: Group, taken: list[Span], asked_ms: int | None, reason: FailureReason
 ) -> int:
