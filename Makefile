@@ -133,6 +133,11 @@ SEEDS ?= 1000
 sim: $(READY) ## Simulate nodes and clients under faults, for SEEDS seeds from FIRST_SEED on.
 	PYTHONPATH=tests $(BIN)/python -P -m sim.run --seeds $(SEEDS) $(if $(FIRST_SEED),--first-seed $(FIRST_SEED))
 
+# Without FIRST_SEED, each run plays new seeds. A failure prints a command that repeats it.
+laws: SEEDS = 200
+laws: $(READY) ## Check the laws for jobs with generated programs on real pools, for SEEDS seeds from FIRST_SEED on.
+	PYTHONPATH=tests $(BIN)/python -P -m laws.command --seeds $(SEEDS) $(if $(FIRST_SEED),--first-seed $(FIRST_SEED))
+
 drill-mutants: $(READY) ## Plant bugs in the broker, and check that the simulation finds each of them.
 	PYTHONPATH=tests $(BIN)/python -P -m sim.mutants
 

@@ -1,0 +1,117 @@
+"""Plays generated programs on real processes, and prints a command that repeats each failure."""
+
+# ruff: noqa: T201
+
+import argparse
+import json
+import logging
+import os
+import shlex
+import signal
+import sys
+import tempfile
+import time
+import traceback
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor, as_completed
+from contextlib import ExitStack
+from pathlib import Path
+
+from .jobs import plan as job_plan
+from .jobs import run as job_run
+from .stage import HERE, Setup, Stage
+
+# A subject has `draw(seed, **changes)`, which returns a plan, and `play(plan, stage)`, which returns violations by law.
+SUBJECTS = {"jobs": (job_plan.draw, job_run.play)}
+
+
+def parse_change(text: str) -> tuple[str, object]:
+    part, value = text.split("=")
+    try:
+        return part, json.loads(value)
+    except ValueError:
+        return part, None if value == "None" else value
+
+
+def make_parser() -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(prog="python -m laws.command", description=__doc__)
+    add = parser.add_argument
+    add("--subject", choices=SUBJECTS, default="jobs")
+    add("--seeds", type=int, default=20, help="the number of seeds")
+    add("--first-seed", type=int, default=int(time.time()) % 10**6 * 1000, help="the default depends on the time")
+    add("--seed", type=int, nargs="+", help="play these seeds instead; name a seed twice to play it twice")
+    add("--set", type=parse_change, nargs="+", action="extend", default=[], metavar="PART=VALUE", help="change plans")
+    add("--keep", type=Path, metavar="DIRECTORY", help="keep each seed's plan, calls, outcomes and logs there")
+    add("--parallel", type=int, default=2 * (os.cpu_count() or 1), help="the number of seeds that play at a time")
+    add("--patience", type=float, default=Setup.patience_s, help="the seconds for which a rank may idle, at least")
+    add("--broker-python", type=os.path.abspath, default=Setup.broker_python, help="the Python of another release")
+    add("--pool-python", type=os.path.abspath, default=Setup.pool_python, help="the Python of another release")
+    add("--bug", default="", metavar="MODULE:NAME", help="plant a bug, such as laws.jobs.bugs:ORDER")
+    return parser
+
+
+def repeating_command(seed: int, options: argparse.Namespace) -> str:
+    words, parser = [sys.executable, "-P", "-m", "laws.command", "--seed", str(seed)], make_parser()
+    for name in ("subject", "patience", "broker_python", "pool_python", "bug"):
+        if (value := getattr(options, name)) != parser.get_default(name):
+            words += [f"--{name.replace('_', '-')}", str(value)]
+    if options.set:
+        words += ["--set", *(f"{part}={value}" for part, value in options.set)]
+    return f"PYTHONPATH={shlex.quote(os.path.relpath(HERE.parent))} {shlex.join(words)}"
+
+
+def play_and_describe(plan, setup: Setup, options: argparse.Namespace) -> tuple[list[str], str]:
+    """Play one plan, and return the names of the broken laws and a report. An exception counts as a failure."""
+    (_, play), began = SUBJECTS[options.subject], time.monotonic()
+    with ExitStack() as stack:
+        parent = options.keep or Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        parent.mkdir(parents=True, exist_ok=True)
+        directory = Path(tempfile.mkdtemp(prefix=f"{plan.seed}-", dir=parent.resolve()))
+        try:
+            with Stage(directory, setup) as stage:
+                broken = play(plan, stage)
+        except Exception:
+            broken = {"error": [traceback.format_exc()]}
+    lines = [f"{plan.seed} {'FAILED' if broken else 'holds'} {time.monotonic() - began:.0f}s {plan}"]
+    lines += [f"    {law} ({len(found)}): {found[0]}" for law, found in broken.items()]
+    if broken:
+        lines.append(f"    repeat: {repeating_command(plan.seed, options)}")
+    if broken and options.keep:
+        lines.append(f"    logs: {directory}")
+    return [*broken], "\n".join(lines)
+
+
+def main() -> int:
+    parser = make_parser()
+    options = parser.parse_args()
+    draw, _ = SUBJECTS[options.subject]
+    seeds = options.seed or range(options.first_seed, options.first_seed + options.seeds)
+    try:
+        plans = [draw(seed, **dict(options.set)) for seed in seeds]
+    except ValueError as error:
+        parser.error(str(error))
+    setup = Setup(options.broker_python, options.pool_python, options.patience, options.bug)
+    logging.disable(logging.WARNING)  # The clients would report each restart of a broker.
+    for number in (signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, signal.default_int_handler)
+    threads, failures, held = ThreadPoolExecutor(options.parallel), Counter(), 0
+    try:
+        for future in as_completed([threads.submit(play_and_describe, plan, setup, options) for plan in plans]):
+            broken, report = future.result()
+            print(report, flush=True)
+            failures.update(broken)
+            held += not broken
+    except KeyboardInterrupt:
+        print("The run was interrupted.")
+    finally:
+        setup.interrupted.set()
+        threads.shutdown(cancel_futures=True)
+    print(f"{held} of {len(plans)} seeds hold.")
+    if failures:
+        print("Failures:", ", ".join(f"{law} {count}" for law, count in failures.most_common()))
+        print("Add `--set PART=VALUE` to a command to change its plan, and `--keep DIRECTORY` to keep its logs.")
+    return int(held < len(plans))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

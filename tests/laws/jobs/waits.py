@@ -1,0 +1,74 @@
+"""Works out from a history when each waiting job could start. The law `busy` states these rules."""
+
+from collections import Counter
+from math import inf
+
+from .history import History
+from .plan import LATER_S, NEWCOMER, RANKS
+
+HOST_WAITS_S = (5, 20, 80)
+BAD_HOST_JOBS = 10
+
+
+def start_times(history: History) -> dict[int, float]:
+    """Return for each waiting job the time from which a pool that has room now has no excuse to leave it waiting."""
+    free = [name for name, pool in history.pools.items() if pool.state == "serving" and _has_room(history, name)]
+    if not free:
+        return {}
+    hosts = {pool.host for pool in history.pools.values() if pool.state != "stop"}
+    has_busy_host = bool(hosts - {history.pools[name].host for name in free})
+    pauses = {name: _pause_end(history, name) for name in free}
+
+    def start_time(job: int, pool: str) -> float:
+        wait_s = _host_wait_s(history, job, history.pools[pool].host) if has_busy_host else 0
+        return max(pauses[pool], _due_time(history, job) + wait_s)
+
+    jobs = history.waiting()
+    if history.plan.sharing == "queue" and history.running():  # Another task needs a whole rank, so `turn` judges it.
+        jobs = [job for job in jobs if job != NEWCOMER]
+    return {job: min(start_time(job, pool) for pool in free) for job in jobs}
+
+
+def _has_room(history: History, pool: str) -> bool:
+    loads = Counter(call.pid for call in history.running() if call.pool == pool)
+    if history.plan.is_mpi:
+        return not loads
+    return len(loads) < RANKS or any(
+        load < history.plan.concurrency and not _is_being_replaced(history, pid) for pid, load in loads.items()
+    )
+
+
+def _is_being_replaced(history: History, pid: int) -> bool:
+    plan, failed = history.plan, [call for call in history.in_process(pid) if call.has_failed]
+    if plan.hang_in in ("thread", "executor") and any(plan.must_die(call.jobs[0]) for call in failed):
+        return True
+    last_retries = [job for job in history.waiting() if history.failures_of(job) >= plan.max_failures - 1 > 0]
+    return any(call.jobs != [job] for call in failed for job in last_retries)
+
+
+def _due_time(history: History, job: int) -> float:
+    if not history.calls_of[job]:
+        return 0
+    call = history.calls_of[job][-1]
+    if call.raised == "RetryLater":
+        return call.over + LATER_S
+    return call.over + (0 if job in call.done else history.plan.retry_delay)
+
+
+def _host_wait_s(history: History, job: int, host: str) -> float:
+    failures = history.failures_of(job)
+    if not failures or all(history.pools[call.pool].host != host for call in history.calls_of[job]):
+        return 0
+    failures += history.kills
+    return inf if failures >= history.plan.max_failures - 1 else HOST_WAITS_S[:failures][-1]
+
+
+def _pause_end(history: History, pool: str) -> float:
+    calls, host = history.in_pool(pool), history.pools[pool].host
+    success = max((call.start for call in calls if call.done), default=0)
+    streak = [call for call in calls if call.has_failed and call.over > success]
+    if len({job for call in streak for job in call.jobs}) < BAD_HOST_JOBS:
+        return 0
+    first, last = min(call.over for call in streak), max(call.over for call in streak)
+    elsewhere = (call for call in history.calls.values() if history.pools[call.pool].host != host)
+    return last + (last - first) if any(call.done and call.over > first for call in elsewhere) else 0
