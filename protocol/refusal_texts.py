@@ -17,6 +17,11 @@ QUEUE_OR_TOPIC: Final = "queue or topic"
 CANCELLED: Final = "it was cancelled"  # The reason of a job that a client has cancelled.
 _TOO_OFTEN: Final = " too often"
 FAILED_TOO_OFTEN: Final = f"it failed{_TOO_OFTEN}"  # The reason of a message whose consumers have reported failures.
+# A pool ends an error with this remark. The broker stores it with the failure, and so tells any pool about it later.
+SHARED_CALL: Final = (
+    " (this job shared a call whose jobs all failed; if the task raises the error instead of returning it, the pool "
+    "finds the culprit)"
+)
 
 
 class Fullness(NamedTuple):

@@ -19,7 +19,7 @@ from typing import Any
 from ...common.errors import CommandFailed, InvalidArgument, JobFailed
 from ...protocol import values
 from ...protocol.limits import REASON_KEPT_MAX
-from ...protocol.refusal_texts import is_loss
+from ...protocol.refusal_texts import SHARED_CALL, is_loss
 
 ERROR_MAX = 62_000  # the most bytes in a packed error; the broker does not store errors above 64 KiB
 # The most bytes for an error's message and for its exception arguments. The traceback gets the rest of ERROR_MAX.
@@ -191,6 +191,9 @@ def reason_of(error: BaseException | Mapping[str, Any] | str) -> str:
         error = {"message": error}
     error_type, message = str(error.get("type") or ""), str(error.get("message") or "")
     reason = f"{error_type}: {message}" if error_type and message else error_type or message
+    if reason.endswith(SHARED_CALL):  # The broker looks for this remark, so it must survive all shortening.
+        start = shortened(reason.removesuffix(SHARED_CALL), MESSAGE_MAX)
+        return start[: REASON_KEPT_MAX - len(SHARED_CALL)] + SHARED_CALL
     return shortened(reason[:REASON_KEPT_MAX], 4 * REASON_KEPT_MAX)
 
 

@@ -6,7 +6,9 @@ All of this code runs in the supervisor process. It starts no processes and open
 |---|---|
 | `job_dispatcher.py` | makes the decisions, using the other modules |
 | `intake.py` | selects the leased jobs that the pool can run |
-| `culprits.py` | lets a job retry alone if it has made a batch fail |
+| `call_ends.py`, `verdicts.py` | charge each call to its queue, and decide what happens to its jobs |
+| `search_turns.py` | lets the search for a bad job take turns with other work |
+| `culprits.py`, `renewals.py` | decide which retries run alone, and which may get a new process |
 | `chunks.py`, `concurrent_load.py` | choose which ranks get which jobs next |
 | `batch_sizes.py`, `batch_rules.py` | learn how many jobs a call of a batch task should get, and apply that size |
 | `wide_jobs.py`, `mpi_rules.py` | do the same for jobs that need several ranks |

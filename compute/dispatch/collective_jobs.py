@@ -15,10 +15,12 @@ from ..process.job_meter import Used
 from ..protocol.frames import Fault, Frame, Jobs, Kind, pack, unpack_results
 from ..protocol.job_errors import job_cancelled
 from ..tasks.task import Task
+from .call_ends import CallEnd
 from .in_flight import Call, Group
 from .mpi_calls import MEMBERS_END_S, MpiCall, MpiStrategy
 from .processes import Team
 from .rank_load import Assignment
+from .verdicts import How
 
 
 @dataclass(slots=True, eq=False)
@@ -35,7 +37,7 @@ class CollectiveJobs(MpiStrategy):
         chunk, ranks, batch, first, size, *_ = assignment
         if self._jobs.settlement.cancelled.holds(group.messages[first]):
             # Handle the cancellation here, because the job's ranks could each see the cancel flag at a different time.
-            self._jobs.ended(chunk, batch, first, 0.0, [None], [Fault(first, job_cancelled(ranks[0]))])
+            self._ends.report(CallEnd(How.CANCELLED, assignment, first, 1, faults=[job_cancelled(first, ranks[0])]))
             return
         members = [*team.ranks]
         self._calls.add(_Job(self, assignment, group.time_limit_s, team, set(members)))
@@ -62,13 +64,12 @@ class CollectiveJobs(MpiStrategy):
 
     def _end(self, job: _Job) -> None:
         """Report the outcome of a job after all of its ranks have replied."""
-        (chunk, _, batch, first, *_), fault = job.assignment, job.fault
-        self._record(job)
+        (_, _, batch, first, *_), fault = job.assignment, job.fault
         self._jobs.spans.end(batch, first, fault)
         if fault is None:
-            self._jobs.ended(chunk, batch, first, job.seconds, [job.result], [])
+            self._ends.report(self._describe_end(job, How.RETURNED, [])._replace(results=[job.result]))
         else:
-            self._jobs.ended(chunk, batch, first, job.seconds, [None], [fault])
+            self._ends.report(self._describe_end(job, How.RAISED, [fault]))
 
     def running(self) -> Iterator[Call]:
         for job in self._own():
@@ -88,10 +89,6 @@ class CollectiveJobs(MpiStrategy):
         if not call.waiting:  # The task had finished on all ranks.
             self._end(call)
             return
-        chunk, _, batch, first, *_ = call.assignment
+        _, _, batch, first, *_ = call.assignment
         self._jobs.spans.end(batch, first, fault, f"the MPI ranks have ended: {cause}")
-        if fault is not None:
-            self._record(call)
-            self._jobs.fail(batch, fault)
-        left = self._jobs.in_flight.left(batch, first, 1)
-        self._jobs.scheduler.requeue(chunk, left, single=True, is_suspect=is_suspect)
+        self._report_loss(call, fault, is_suspect)

@@ -14,6 +14,7 @@ from __future__ import annotations
 import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from functools import partial
 from typing import Any, NamedTuple
 
 from ...protocol.job_needs import NOTHING, Needs
@@ -21,11 +22,13 @@ from ..protocol.frames import EndedJob, Fault, Frame, Jobs, Kind, unpack_ended
 from ..protocol.job_errors import over_time
 from ..protocol.running_slots import CONCURRENT, Running
 from ..tasks.task import Task
+from .call_ends import CallEnd, CallEnds
 from .in_flight import Call, Group
 from .pool_jobs import PoolJobs
 from .processes import Death
 from .rank_load import Assignment
 from .strategy import DispatchStrategy
+from .verdicts import How
 
 LATE_S = 2.0  # How long a job may continue past its time limit, so that a coroutine can clean up.
 
@@ -44,8 +47,8 @@ class _Chunk(NamedTuple):
 
 
 class ConcurrentJobs(DispatchStrategy):
-    def __init__(self, jobs: PoolJobs) -> None:
-        super().__init__(jobs)
+    def __init__(self, jobs: PoolJobs, ends: CallEnds) -> None:
+        super().__init__(jobs, ends)
         self._long: set[int] = set()  # The chunks that had long-running jobs at the last call of `look`.
         # For each rank that is being killed because of a time limit, the jobs that it had when that was decided.
         self._accused: dict[int, tuple[Running, list[tuple[Assignment, tuple[int, int]]]]] = {}
@@ -74,20 +77,7 @@ class ConcurrentJobs(DispatchStrategy):
             faults = [each._replace(place=others.index(each.place)) for each in faults if each.place in others]
             ended, results = [ended[place] for place in others], [results[place] for place in others]
         if ended:
-            self._settle(ended, results, faults)
-
-    def _settle(self, ended: Sequence[EndedJob], results: Sequence[bytes | None], faults: Sequence[Fault]) -> None:
-        scheduler, in_flight = self._jobs.scheduler, self._jobs.in_flight
-        for job in ended:
-            scheduler.ended(job.chunk, 1, job.seconds)
-        self._jobs.measure(ended[0].batch, len(ended), sum(job.seconds for job in ended))
-        failed = {fault.place for fault in faults}
-        for place, job in enumerate(ended):
-            if place not in failed:
-                task = in_flight.group(job.batch).task
-                self._jobs.time_left.ran(task, job.seconds * scheduler.concurrency[task])
-        messages = [in_flight.settle(job.batch, job.place, 1)[0] for job in ended]
-        self._jobs.settlement.settle(messages, results, faults, 0)
+            self._ends.report_concurrent(ended, results, faults)
 
     def running(self) -> Iterator[Call]:
         for chunk in self._chunks():
@@ -136,26 +126,26 @@ class ConcurrentJobs(DispatchStrategy):
         running, scheduler = death.running, self._jobs.scheduler
         if stuck := self._stuck.pop(death.rank, None):
             for job, fault in stuck:
-                self._settle([job], [None], [fault._replace(place=0)])
+                self._ends.report_concurrent([job], [None], [fault._replace(place=0)])
             chunks = [*scheduler.chunks_of(death.rank)]
         since_s = 0.0 if running is None else running.started_ns / 1e9
         calls = (call for chunk in chunks for call in self._calls(chunk, since_s))
         self._jobs.spans.broken_off(calls, death.error)
-        left = [(chunk, span) for chunk in chunks for span in self._left(chunk)]
-        if running is None or running.batch != CONCURRENT:
-            for chunk in reversed(chunks):
-                scheduler.requeue(chunk.chunk, self._left(chunk), chunk.single)
-            return False
+        left = [(chunk, span) for chunk in chunks for span in self._jobs.find_left(chunk)]
+        has_crashed = running is not None and running.batch == CONCURRENT
+        if not left:
+            return has_crashed
+        chunk, (place, _) = left[-1]
+        end = CallEnd(How.SUSPECTED, chunk, place, sum(size for _, (_, size) in left), earlier=chunks[:-1])
         # The job that caused a kill may have finished since, and left an innocent job behind.
         process, accused = self._accused.pop(death.rank, (None, left))
-        if sum(size for _, (_, size) in left) == 1 and (process != running or accused == left):
-            ((chunk, (place, _)),) = left
-            self._jobs.record_aborted(next(self._calls(chunk, since_s)))
-            scheduler.requeue(chunk.chunk, [])
-            self._jobs.fail(chunk.batch, Fault(place, death.error))
-        else:
-            scheduler.requeue_halves([(chunk.chunk, *span) for chunk, span in left])
-        return True
+        if not has_crashed:
+            end = end._replace(how=How.STOPPED)
+        elif end.size == 1 and (process != running or accused == left):
+            record = partial(self._jobs.record_aborted, next(self._calls(chunk, since_s)))
+            end = end._replace(how=How.CRASHED, faults=[Fault(place, death.error)], record=record)
+        self._ends.report(end)
+        return has_crashed
 
     def take_back(self) -> None:
         """Do nothing, because concurrent jobs start immediately and are never queued on a rank."""
@@ -166,7 +156,7 @@ class ConcurrentJobs(DispatchStrategy):
             process = self._jobs.slots.read(rank)
             if process is not None and process.batch == CONCURRENT:
                 for chunk in self._jobs.scheduler.chunks_of(rank):
-                    if left := self._left(chunk):
+                    if left := self._jobs.find_left(chunk):
                         yield _Chunk(chunk, left, self._began_s(chunk, process.started_ns / 1e9), process)
 
     def _began_s(self, chunk: Assignment, process_s: float) -> float:
@@ -175,9 +165,6 @@ class ConcurrentJobs(DispatchStrategy):
 
     def _calls(self, chunk: Assignment, process_s: float) -> Iterator[Call]:
         since_s = self._began_s(chunk, process_s)
-        for first, size in self._left(chunk):
+        for first, size in self._jobs.find_left(chunk):
             for place in range(first, first + size):
                 yield Call(chunk.ranks, chunk.batch, place, 1, since_s)
-
-    def _left(self, chunk: Assignment) -> list[tuple[int, int]]:
-        return self._jobs.in_flight.left(chunk.batch, chunk.first, chunk.size)

@@ -21,6 +21,7 @@ class _Rank:
     # Nonzero if the rank is running jobs that may have crashed a process. The value identifies that group of jobs.
     suspects: int
     jobs: Counter[str] = field(default_factory=Counter)  # The number of running jobs, by task.
+    is_closed: bool = False  # Whether the process takes no more jobs, and exits when these have finished.
 
 
 @dataclass(slots=True)
@@ -43,7 +44,7 @@ class ConcurrentLoad:
         for rank in ranks:
             held = self._ranks.get(rank)
             room = self.limits[task] - (0 if held is None else held.jobs[task])
-            if room > 0 and (held is None or held.suspects == suspects):
+            if room > 0 and (held is None or (held.suspects == suspects and not held.is_closed)):
                 found[rank] = room
         return found
 
@@ -56,6 +57,10 @@ class ConcurrentLoad:
 
     def add(self, rank: int, task: str, count: int, suspects: int) -> None:
         self._ranks.setdefault(rank, _Rank(suspects)).jobs[task] += count
+
+    def close(self, rank: int) -> None:
+        if rank in self._ranks:
+            self._ranks[rank].is_closed = True
 
     def remove(self, rank: int, task: str, count: int) -> None:
         jobs = self._ranks[rank].jobs

@@ -1,6 +1,6 @@
 """The interface between the dispatcher and each strategy for running jobs.
 
-To add a strategy:
+A strategy starts calls, watches them, and tells `CallEnds` how they have ended. To add a strategy:
 
 1. Subclass `DispatchStrategy`, or `PlainJobs` if the strategy is similar, and add it to `JobDispatcher._strategies`.
 2. Add an option to `@task` that selects it (`tasks/task.py`).
@@ -17,6 +17,7 @@ from typing import Any
 from ...protocol.job_needs import Needs
 from ..protocol.frames import Frame, Jobs
 from ..tasks.task import Task
+from .call_ends import CallEnds
 from .in_flight import Call, Group
 from .pool_jobs import PoolJobs
 from .processes import Death
@@ -24,8 +25,9 @@ from .rank_load import Assignment
 
 
 class DispatchStrategy(ABC):
-    def __init__(self, jobs: PoolJobs) -> None:
+    def __init__(self, jobs: PoolJobs, ends: CallEnds) -> None:
         self._jobs = jobs
+        self._ends = ends
 
     @staticmethod
     @abstractmethod
@@ -64,8 +66,5 @@ class DispatchStrategy(ABC):
         """Reclaim the jobs that were sent to a process but have not started."""
 
     def died(self, death: Death, chunks: Sequence[Assignment]) -> bool:
-        """Handle the death of a worker process that held these chunks. Return whether a job may have caused it.
-
-        The responsible job fails, and the other jobs return to the waiting list.
-        """
+        """Handle the death of a worker process that held these chunks. Return whether a job may have caused it."""
         raise AssertionError(f"worker processes run no such jobs: {chunks}")

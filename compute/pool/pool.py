@@ -52,7 +52,7 @@ from .reloading import Reloader
 from .reporter import PoolReporter
 from .stand_ins import full_names
 from .supervisor import Supervisor
-from .task_queues import prepare_queues
+from .task_queues import prepare_queues, warn_of_waiting_jobs
 
 log = logging.getLogger("penstock")
 
@@ -160,6 +160,8 @@ class _Run:
                 if config.timeout_s is not None:
                     client._connection.retry_for(RETRY_FOR_S * 1000)
                 error = self._serve(client, is_mpi_optional)
+                if self._supervisor is not None and self._supervisor.has_idled:
+                    warn_of_waiting_jobs(client, plan.tasks)
         finally:
             self._state_file.report_interrupted(self._supervisor.interrupted if self._supervisor else 0)
             self._state_file.remove()

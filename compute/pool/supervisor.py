@@ -137,6 +137,7 @@ class Supervisor:
         self.beat: Callable[[bool], None] = lambda is_connected: None
         self.free_elsewhere: Callable[[str, str], int] = lambda queue, task: 0  # See `PoolReporter.free_elsewhere`.
         self.interrupted = 0  # The number of jobs that were still running when the pool had to stop.
+        self.has_idled = False  # Whether the pool has stopped because it got no jobs.
         self._is_retiring = False
         self._outage_log = OutageLog()
         self._check_s = 0.0
@@ -256,7 +257,13 @@ class Supervisor:
             return False
         now_s, idle_s = time.monotonic(), self._plan.config.idle_s
         self._idle_since_s = min(self._idle_since_s, now_s)
-        return idle_s is not None and now_s - self._idle_since_s >= idle_s
+        if idle_s is None or now_s - self._idle_since_s < idle_s:
+            return False
+        # The broker must first have said that it has no job, unless the pool cannot ask.
+        if self._dispatcher.empty_s > self._idle_since_s or self._source.outage or self._dispatcher.is_waiting:
+            return True
+        self._source.interrupt()
+        return False
 
     @property
     def _deadline_s(self) -> float:
@@ -406,6 +413,7 @@ class Supervisor:
         elif self._is_retiring:
             pass  # The caller of `retire` has already logged the reason.
         elif not self._stops and was_idle:
+            self.has_idled = True
             log.info("stopping: there was no job for %g s", self._plan.config.idle_s)
         elif not self._stops and not self._error:
             log.info("stopping: the pool has reached its end time")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from ...client import Client
@@ -14,7 +14,7 @@ from ...client.jobs.spec import properties_of
 from ...client.jobs.submit import check_revision
 from ...client.reuse.options import keeping
 from ...client.types.queues import QueueInfo
-from ...common.errors import AlreadyExists, InvalidArgument
+from ...common.errors import AlreadyExists, InvalidArgument, PenstockError
 from ...protocol.headers import pool_option
 from ...protocol.limits import DIGESTS_MAX, WANTED_MAX
 from ...protocol.queue_options import pack_options
@@ -25,6 +25,8 @@ from ..tasks.task import Task
 from .queue_watch import QueueWatch
 
 log = logging.getLogger("penstock")
+
+LAST_REQUEST_MS = 2_000  # How long a pool that is about to exit waits for an unreachable broker.
 
 Tasks = Mapping[str, Task[..., Any]]
 
@@ -89,3 +91,23 @@ def _queue_options(tasks: Tasks) -> dict[str, Any]:
         # A `max_failures` of None means unlimited, so any number is lower.
         options["max_failures"] = min((limit for limit in limits if limit is not None), default=None)
     return options
+
+
+def warn_of_waiting_jobs(client: Client, queues: Iterable[str]) -> None:
+    """Warn if a pool that stops for lack of jobs leaves some behind, for example because of a rate limit."""
+    client._connection.retry_for(LAST_REQUEST_MS)
+    try:
+        described = client._run(operations.describe_all(queues))
+    except PenstockError as error:
+        log.warning("the pool stops without knowing whether jobs are waiting: %s", error.message)
+        return
+    for queue in described:
+        if isinstance(queue, QueueInfo) and (count := queue.ready + queue.delayed + queue.waiting):
+            jobs = "1 job" if count == 1 else f"{count} jobs"
+            log.warning(
+                "the idle pool leaves %s in %s, which it could not get: `penstock job list %s` shows the jobs, and "
+                "`penstock job explain ID` says what a job waits for",
+                jobs,
+                queue.name,
+                queue.name,
+            )

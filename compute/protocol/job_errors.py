@@ -15,8 +15,9 @@ from types import FrameType, MappingProxyType, TracebackType
 from ...client.jobs.commands import OUTPUT_MAX
 from ...client.types.job_errors import HOST_KEY, MESSAGE_MAX, arguments_of, fitted, pickle_of, shortened, words_of
 from ...common.errors import CommandFailed, PenstockError
+from ...protocol.refusal_texts import SHARED_CALL
 from ..calls.import_faults import missing_module_hint
-from .frames import pack, unpack
+from .frames import Fault, pack, unpack
 
 LOG_FILE = "PENSTOCK_NODE_LOG"  # This variable names the file that has the output of a pool and of its subprocesses.
 
@@ -88,6 +89,12 @@ def with_remark(error: bytes, remark: str) -> bytes:
     return pack(fields | {"message": f"{fields['message']} ({remark})"})
 
 
+def as_shared(fault: Fault) -> Fault:
+    """Return a copy of a job's failure that says that all jobs of its list have failed."""
+    fields = unpack(fault.error)
+    return fault._replace(error=pack(fields | {"message": fields["message"].removesuffix(SHARED_CALL) + SHARED_CALL}))
+
+
 def with_killed_ranks(error: bytes, stacks: Stacks) -> bytes:
     """Return a copy of one rank's packed error, whose traceback also shows where the other ranks were killed."""
     fields = unpack(error)
@@ -122,8 +129,8 @@ def with_stacks(text: str, stacks: Stacks) -> str:
     return text + "".join(f"Rank {rank} was here (latest call first):\n{stack}" for rank, stack in stacks.items())
 
 
-def job_cancelled(rank: int) -> bytes:
-    return pack_error("JobCancelled", "the job was cancelled", rank)
+def job_cancelled(place: int, rank: int) -> Fault:
+    return Fault(place, pack_error("JobCancelled", "the job was cancelled", rank), is_cancelled=True)
 
 
 def how_it_ended(status: int) -> str:

@@ -18,6 +18,7 @@ class Leftovers(IntFlag):
     # A call on all ranks of a shared world has used COMM_WORLD, and may have remembered its rank or size.
     WORLD_SIZE = auto()
     OLD_INPUTS = auto()  # The call was not started, because a rank may hold the old contents of a file.
+    FAILURES = auto()  # A last retry was not started, because another job may have broken a rank.
 
     @property
     def ends_world(self) -> bool:

@@ -21,6 +21,7 @@ from ..calls.programs import programs
 from ..calls.recorded_calls import recorded_call
 from ..calls.results import sendable
 from ..protocol.frames import Fault
+from ..protocol.job_errors import as_shared
 from ..tasks.current_job import Running, mark_returned, running_call
 from ..tasks.ending import Killed
 from ..tasks.forks import end_child, generation
@@ -206,6 +207,8 @@ class CallScope:
                 outcomes.append(sendable(call.encoder.pack(answer, self._record), origin, running.metadata[index]))
             except BaseException as error:
                 outcomes.append(fault(place, error))
+        if len(answers) > 1 and all(isinstance(answer, BaseException) for answer in answers):
+            return [as_shared(it) if isinstance(it, Fault) and it.is_of_task else it for it in outcomes]
         return outcomes
 
     def _store_record(self) -> None:

@@ -60,11 +60,11 @@ class CollectiveMember:
         meter.start()
         began = time.perf_counter()
         comm, carrier = self._world.join(tuple(members))
-        if self._world.refuses(frame):
+        if self._world.refuses(frame, name, jobs := BatchMetadata(*metadata)):
             return
         results: list[bytes | None] = [None]
         faults: list[Fault] = []
-        (job,), calling = BatchMetadata(*metadata).each(), self._calling
+        (job,), calling = jobs.each(), self._calling
         self._link.running = frame.chunk, self._world.begin(job)
         task = name
         try:
@@ -81,6 +81,7 @@ class CollectiveMember:
             is_cancelled = self._link.reports.cancel_flags.holds(frame.batch, frame.first)
             faults = [calling.fault(frame.first, error, frame.rank, task, None if is_cancelled else job)]
         self._link.running = None
+        self._world.failures.note(name, job, faults or [b""], self._world.failures.count)
         seconds = time.perf_counter() - began
         # The supervisor fills in the times, because the clocks of the ranks' hosts may differ.
         payload = pack_results(results, faults, [Run(frame.first, 1, 0, 0, ALONE, None, *meter.used())])

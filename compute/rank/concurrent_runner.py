@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import socket
 import sys
 import threading
@@ -56,6 +57,7 @@ class _Job(NamedTuple):
     body: bytes
     metadata: JobMetadata
     reporter: Reporter | None
+    is_last_retry: bool
 
 
 class _Ended(NamedTuple):
@@ -112,6 +114,8 @@ class ConcurrentRunner:
         # The running, cancellable coroutines, by (batch, job index).
         self._coroutines: dict[tuple[int, int], tuple[asyncio.Task[None], Running]] = {}
         self._has_stuck_thread = False
+        self._latest = Frame(Kind.CONCURRENT)  # The latest frame with jobs, without its payload.
+        self._end = (math.inf, 0)  # The (chunk, job index) from which on jobs are left to other processes.
         self.is_spoiled = False  # Whether a stopped coroutine has left a thread or a dead subprocess handle behind.
         # One executor per task. Threads are reused, so they can keep connections open.
         self._threads: dict[str, ThreadPoolExecutor] = {}
@@ -167,15 +171,30 @@ class ConcurrentRunner:
         jobs, loop = unpack_jobs(frame.payload), asyncio.get_running_loop()
         task, reporter = self._tasks[jobs.task], self._caller.reporter(frame.batch)
         for place, (body, metadata) in enumerate(zip(jobs.bodies, jobs.metadata.each(), strict=True), frame.first):
-            job = _Job(task, frame, place, body, metadata, reporter)
+            job = _Job(task, frame, place, body, metadata, reporter, metadata.offset in jobs.metadata.last)
             self._jobs.add(loop.create_task(self._run(job), context=self._calling.hooks.context.copy()))
-        # This process has reached its job or memory limit. The supervisor resends unread jobs to its replacement.
-        if not self._count(frame.size):
-            loop.remove_reader(self._stream)
+        self._latest = frame._replace(payload=b"")
+        if not self._count(frame.size):  # This process has reached its job or memory limit.
+            self._close(frame, frame.first + frame.size)
+
+    def _close(self, frame: Frame, place: int) -> None:
+        """Take no further jobs, and hand back the jobs from index `place` of this frame onwards."""
+        if (frame.chunk, place) < self._end:
+            self._end = frame.chunk, place
+            asyncio.get_running_loop().remove_reader(self._stream)
+            self._caller.send_results(Frame(Kind.CLOSING, frame.chunk, frame.batch, place, rank=frame.rank))
+
+    def _may_begin(self, job: _Job) -> bool:
+        if self._is_doomed() or (job.frame.chunk, job.place) >= self._end:
+            return False
+        if job.is_last_retry and self._caller.renew_if_needed(job.frame, job.place, job.task, job.metadata):
+            self._close(job.frame, job.place)
+            return False
+        return True
 
     async def _run(self, job: _Job) -> None:
         try:
-            ended = None if self._is_doomed() else await self._measure(job)
+            ended = await self._measure(job) if self._may_begin(job) else None
         except Killed:
             ended = None  # The supervisor decides what becomes of the job.
         self._jobs.discard(_this_task())
@@ -190,9 +209,12 @@ class ConcurrentRunner:
         began_s, stuck = perf_counter(), False
         share_s, cpu_us = self._shares.change(1, began_s), total_cpu_us()
         if self._caller.cancelled(job.frame.batch, job.place):
-            outcome: bytes | Fault = Fault(job.place, job_cancelled(job.frame.rank))
+            outcome: bytes | Fault = job_cancelled(job.place, job.frame.rank)
         elif job.task.is_coroutine:
+            before = self._caller.failures.count
             outcome = await self._await(job)
+            if before or type(outcome) is Fault:
+                self._caller.failures.note(job.task.name, job.metadata, (outcome,), before)
         else:
             try:
                 outcome, stuck = await self._call_in_thread(job)
@@ -225,7 +247,7 @@ class ConcurrentRunner:
             cancelled = isinstance(error, asyncio.CancelledError | JobCancelled) and self._caller.cancelled(*key)
             failed = None if cancelled or is_late else job.metadata  # The supervisor logs timeouts.
             fault = self._caller.fault(job.place, error, job.task, failed)
-            outcome = Fault(job.place, job_cancelled(job.frame.rank)) if cancelled else fault
+            outcome = job_cancelled(job.place, job.frame.rank) if cancelled else fault
             stack = _stack_at(error.__cause__ or error)
         finally:
             self._coroutines.pop(key, None)
@@ -249,7 +271,7 @@ class ConcurrentRunner:
             left = "had started a subprocess that is still in use, and that was killed with it"
         else:
             return
-        loop.remove_reader(self._stream)  # The supervisor resends unread jobs to the next process.
+        self._close(self._latest, self._latest.first + self._latest.size)
         if not self.is_spoiled:
             with unlogged():
                 log.warning("a stopped job of %s %s, so its worker is replaced", job.task.name, left)

@@ -43,12 +43,14 @@ class BatchMetadata(NamedTuple):
 
     `spans` is [(first offset, number of jobs, attempt, lease, published_ms, failures), ...]. Most jobs of a batch have
     consecutive offsets, so thousands of jobs need only a few bytes. `headers` has an entry for each job, or one entry
-    for all jobs, or is None if no job has headers.
+    for all jobs, or is None if no job has headers. `last` has the offsets of the last retries that may ask for a new
+    process. It stays whole in `cut`, so that all ranks of an MPI batch know about them.
     """
 
     queue: str
     spans: Sequence[Span]
     headers: Sequence[Headers] | None = None
+    last: Sequence[int] = ()
 
     def cut(self, first: int, end: int) -> BatchMetadata:
         """Return the metadata of the jobs from index `first` up to, but not including, index `end`."""
@@ -60,7 +62,8 @@ class BatchMetadata(NamedTuple):
                 spans.append((offset + low - place, high - low, attempt, lease, published_ms, failures))
             place += count
         is_shared = self.headers is None or len(self.headers) == 1
-        return BatchMetadata(self.queue, spans, self.headers if is_shared else (self.headers or [])[first:end])
+        headers = self.headers if is_shared else (self.headers or [])[first:end]
+        return BatchMetadata(self.queue, spans, headers, self.last)
 
     def with_needs(self, needs: Needs) -> BatchMetadata:
         """Return the metadata as if the jobs had been submitted with these needs."""

@@ -140,6 +140,12 @@ class MemorySource:
     def group_by_spec(self, messages):
         return groupby(messages, self.spec_of)
 
+    def find_last_retries(self, messages):
+        return {}
+
+    def priority_of(self, messages):
+        return 0
+
     def backlog_of(self, message):
         return Backlog(len(self._ready))
 

@@ -54,6 +54,9 @@ class FakeSource:
     def metadata_of(self, messages: Sequence[Any]) -> BatchMetadata:
         return BatchMetadata("work", [(message.number, 1, 1, 1, 0, 0) for message in messages])
 
+    def interrupt(self):
+        """No call of this source waits."""
+
     def gather(self, gathers):
         self.gathers = gathers
 
@@ -72,6 +75,12 @@ class FakeSource:
 
     def group_by_spec(self, messages):
         return groupby(messages, self.spec_of)
+
+    def find_last_retries(self, messages):
+        return {}
+
+    def priority_of(self, messages):
+        return 0
 
     def backlog_of(self, message):
         return self.backlog

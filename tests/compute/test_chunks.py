@@ -316,7 +316,7 @@ def test_suspects_run_again_in_halves_until_the_culprit_is_alone() -> None:
         for chunks in by_rank.values():
             places = [place for each in chunks for place in range(each.first, each.first + each.size)]
             if chunks[0].batch == 1 and culprit in places and len(places) > 1:
-                scheduler.requeue_halves([(each.chunk, each.first, each.size) for each in chunks])
+                scheduler.requeue_halves([(each.chunk, each.first, each.size) for each in chunks], is_suspect=True)
                 rounds += 1
                 continue
             ended.update(places if chunks[0].batch == 1 else [])
@@ -330,7 +330,7 @@ def test_suspects_are_not_given_back_to_other_pools() -> None:
     scheduler = ChunkScheduler(1, CONCURRENCY)
     scheduler.add(1, "fetch", 4, 4, 0)
     (lost,) = scheduler.assign(0)
-    scheduler.requeue_halves([(lost.chunk, 0, 1), (lost.chunk, 2, 2)])
+    scheduler.requeue_halves([(lost.chunk, 0, 1), (lost.chunk, 2, 2)], is_suspect=True)
     scheduler.add(2, "map", 1, 1, 0)
     assert [each[2:5] for each in scheduler.assign(0)] == [(1, 0, 1), (1, 2, 1)]
     assert scheduler.take_surplus(0.0) == [Span(2, 0, 1)]
@@ -342,7 +342,7 @@ def test_collective_jobs_run_one_after_the_other_as_long_as_some_of_them_are_sus
     scheduler.add(1, "all", 3, 10, 0, ALL)
     first, second = scheduler.assign(0)
     for lost in (second, first):
-        scheduler.requeue(lost.chunk, [(lost.first, 1)], is_suspect=True)
+        scheduler.requeue_halves([(lost.chunk, lost.first, 1)], is_suspect=True)
     for place in range(2):
         (alone,) = scheduler.assign(0)
         assert (alone.first, scheduler.assign(0)) == (place, [])

@@ -1,0 +1,34 @@
+"""Describes what a pool has to know about its leased jobs to deal with failures. Nothing here is stored."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from ...protocol.refusal_texts import SHARED_CALL
+from ..commands.retries import find_last_attempts
+from ..queues.consumer_group import Piece
+from ..queues.message_ranges import Span
+from ..queues.queue import Queue
+
+
+def describe_for_pool(queue: Queue, pieces: Sequence[Piece]) -> dict[str, Any]:
+    """Return the additional keys of a delivery to a pool. Most deliveries have none."""
+    hints: dict[str, Any] = {}
+    if last := [each for _, span in pieces if span.failures for each in _find_last_retries(queue, span)]:
+        hints["last"] = last
+    if queue.options.fair_by is not None:
+        hints["fair"] = True
+    elif queue.has_properties:
+        priorities = [(extent.properties or {}).get("priority", 0) for extent, _ in pieces]
+        if any(priorities):
+            hints["priorities"] = priorities
+    return hints
+
+
+def _find_last_retries(queue: Queue, span: Span) -> Iterator[tuple[int, int, bool]]:
+    """Yield (first offset, count, whether these jobs have ever failed together with their whole list)."""
+    for part in find_last_attempts(queue, span):
+        for first, end, record in queue.job_records.along(part.first, part.end):
+            failures = () if record is None else record.failures
+            yield first, end - first, any(each.reason.endswith(SHARED_CALL) for each in failures)

@@ -1,0 +1,178 @@
+"""Handles the end of every call: charges its time to its queue, and applies the verdict from `verdicts.py`."""
+
+from __future__ import annotations
+
+import logging
+import math
+import time
+from collections.abc import Callable, Sequence
+from itertools import groupby
+from operator import attrgetter
+from typing import NamedTuple
+
+from ...client.types.job_errors import reason_of
+from ..protocol.frames import EndedJob, Fault, unpack
+from ..protocol.job_errors import as_shared
+from .batch_sizes import BatchSizer
+from .pool_jobs import PoolJobs
+from .rank_load import Assignment
+from .verdicts import How, Sizing, Verdict, decide, have_all_failed
+
+log = logging.getLogger("penstock")
+
+LOG_S = 10.0  # The minimum interval between log lines about failed calls.
+MISCOUNTED = (
+    "the batch task {task} did not return one result for each of {size} jobs, so they run again and its calls stay "
+    "small: return a list as long as the input, or set a limit such as batch={proven}"
+)
+
+
+class CallEnd(NamedTuple):
+    """How a call of the `size` jobs from index `first` has ended. It may also stand for several calls that returned."""
+
+    how: How
+    chunk: Assignment
+    first: int
+    size: int
+    seconds: float = 0.0  # The time in the task's function, if it is known.
+    faults: Sequence[Fault] = ()  # The errors of the jobs, or the error of the whole call.
+    results: Sequence[bytes | None] = ()
+    record: Callable[[], None] = lambda: None  # Notes the runs of the jobs. It is called only if they leave the pool.
+    transfer_s: float = 0.0  # The time for scattering and gathering, which are fixed costs of a batch too.
+    earlier: Sequence[Assignment] = ()  # Further chunks of concurrent jobs that ran in the same process.
+
+    @property
+    def jobs_each(self) -> int:
+        return math.ceil(self.size / len(self.chunk.processes))
+
+
+class CallEnds:
+    """Receives the reports of all strategies about calls that have ended."""
+
+    def __init__(self, jobs: PoolJobs) -> None:
+        self._jobs = jobs
+        self._scheduler, self._in_flight = jobs.scheduler, jobs.in_flight
+        self._logged_s = -math.inf
+
+    def report(self, end: CallEnd) -> None:
+        """Charge a call, and settle or requeue its jobs. Unless the call has returned, its chunk leaves its ranks."""
+        chunk, sizer, seconds = end.chunk, self._find_sizer(end), end.seconds
+        if end.how is not How.RETURNED:  # This includes the wait for a new process, which failures make necessary.
+            seconds = max(seconds, self._scheduler.uncounted_s(chunk.chunk, time.monotonic()))
+        self._charge(chunk, end.size, seconds / (1 + len(end.earlier)))
+        for each in end.earlier:
+            shared_s = self._scheduler.uncounted_s(each.chunk, time.monotonic())
+            self._charge(each, each.size, shared_s / (1 + len(end.earlier)))
+        match decide(end.how, end.size, end.faults, end.seconds, self._describe_size(end, sizer)):
+            case Verdict.ACCEPT:
+                self._accept(end, sizer)
+            case Verdict.FAIL:
+                self._fail(end, seconds)
+            case Verdict.REPEAT:
+                self._jobs.requeue([*end.earlier, chunk])
+            case Verdict.HALVE:
+                self._note_failure(end, sizer)
+                left = [(it.chunk, *span) for it in (*end.earlier, chunk) for span in self._jobs.find_left(it)]
+                self._scheduler.requeue_halves(left, is_suspect=end.how is How.SUSPECTED)
+            case Verdict.RUN_SINGLY:
+                self._note_failure(end, sizer)
+                self._scheduler.requeue(chunk.chunk, self._jobs.find_left(chunk), single=True)
+            case Verdict.SHRINK:
+                self._note_failure(end, sizer)
+                self._jobs.requeue([chunk])
+            case Verdict.STOP_GROWING:
+                assert sizer is not None
+                self._stop_growing(end, sizer)
+                self._jobs.requeue([chunk])
+
+    def report_concurrent(
+        self, ended: Sequence[EndedJob], results: Sequence[bytes | None], faults: Sequence[Fault]
+    ) -> None:
+        """Charge and settle concurrent jobs, each of which had its own call. `faults` refers to places in `ended`."""
+        for job, result in zip(ended, results, strict=True):
+            if result is not None:
+                group = self._in_flight.group(job.batch)
+                self._jobs.time_left.ran(group.task, job.seconds * self._scheduler.concurrency[group.task])
+                self._jobs.renewals.note_success(group)
+        for chunk, same in groupby(ended, attrgetter("chunk")):
+            times = [job.seconds for job in same]
+            self._charge(self._scheduler.assignment(chunk), len(times), sum(times))
+            for seconds in times:
+                self._scheduler.ended(chunk, 1, seconds)
+        messages = [self._in_flight.settle(job.batch, job.place, 1)[0] for job in ended]
+        self._jobs.settlement.settle(messages, results, faults, 0)
+
+    def _charge(self, chunk: Assignment, count: int, seconds: float) -> None:
+        now_s, work_s = time.monotonic(), seconds * len(chunk.ranks)
+        self._jobs.shares.add(self._in_flight.group(chunk.batch).queue, count, work_s, now_s)
+        self._jobs.ahead.ended(work_s / count)
+        self._jobs.renewals.note_call(chunk.ranks[0], self._scheduler.began_ms(chunk.chunk) / 1000, now_s)
+
+    def _find_sizer(self, end: CallEnd) -> BatchSizer | None:
+        """Return the sizer of a batch task, unless the report is not about one call of a size that it could choose."""
+        if end.chunk.single or (end.how is How.RETURNED and end.size < end.chunk.size):
+            return None
+        return self._scheduler.batches.sizer_of(end.chunk.chunk)
+
+    def _describe_size(self, end: CallEnd, sizer: BatchSizer | None) -> Sizing:
+        if sizer is None:
+            return Sizing()
+        each, is_on_mpi = end.jobs_each, self._scheduler.is_on_mpi(end.chunk.chunk)
+        return Sizing(sizer.is_grown(each), each <= sizer.ceiling.proven, sizer.shortest_s, is_on_mpi)
+
+    def _accept(self, end: CallEnd, sizer: BatchSizer | None) -> None:
+        chunk, faults, group = end.chunk, end.faults, self._in_flight.group(end.chunk.batch)
+        if len(faults) < end.size:
+            self._jobs.renewals.note_success(group)
+        if not faults:
+            self._jobs.time_left.ran(group.task, end.seconds)
+        if sizer is not None:
+            self._jobs.ahead.found_short(end.seconds * len(chunk.ranks) / end.size)
+            # If the shares differ, the failures may be all jobs of the larger shares.
+            if len(faults) < (end.jobs_each if end.size % len(chunk.processes) else end.size):
+                sizer.note_success(end.jobs_each, end.seconds + end.transfer_s)
+            # MPI ranks that fail together may have just one job each, so that no rank has seen a whole list fail.
+            if len(chunk.processes) > 1 and have_all_failed(faults, end.size):
+                faults = [*map(as_shared, faults)]
+        self._settle(end, end.seconds, end.results, faults)
+
+    def _fail(self, end: CallEnd, seconds: float) -> None:
+        (fault,), chunk = end.faults, end.chunk
+        is_culprit = bool(self._in_flight.group(chunk.batch).batch_max) and not fault.interrupted
+        faults = [fault._replace(place=end.first + at, is_culprit=is_culprit) for at in range(end.size)]
+        self._settle(end, seconds, [None] * end.size, faults)
+        if self._jobs.find_left(chunk):
+            self._jobs.requeue([chunk])
+
+    def _settle(self, end: CallEnd, seconds: float, results: Sequence[bytes | None], faults: Sequence[Fault]) -> None:
+        culprits = [fault for fault in faults if fault.is_culprit]
+        end.record()
+        self._scheduler.batches.note_end(end.chunk.chunk, end.size, bool(culprits))
+        self._scheduler.ended(end.chunk.chunk, end.size, seconds)
+        messages = self._in_flight.settle(end.chunk.batch, end.first, end.size)
+        for fault in culprits:
+            if not fault.final:
+                self._jobs.culprits.add(messages[fault.place - end.first])
+        self._jobs.settlement.settle(messages, results, faults, end.first)
+
+    def _note_failure(self, end: CallEnd, sizer: BatchSizer | None) -> None:
+        """Learn from a batch whose jobs run again, and log its error, which no job records if they then succeed."""
+        if sizer is None or end.how in (How.CANCELLED, How.SUSPECTED):
+            return
+        sizer.ceiling.note_failure(end.jobs_each)
+        if time.monotonic() - self._logged_s >= LOG_S:
+            self._logged_s = time.monotonic()
+            log.warning(
+                "a call of the task %s with %d jobs has failed, so they run again in smaller batches: %s",
+                self._in_flight.group(end.chunk.batch).task,
+                end.size,
+                reason_of(unpack(end.faults[0].error)),
+            )
+
+    def _stop_growing(self, end: CallEnd, sizer: BatchSizer) -> None:
+        if sizer.may_grow:
+            group = self._in_flight.group(end.chunk.batch)
+            line = MISCOUNTED.format(task=group.task, size=end.jobs_each, proven=sizer.ceiling.proven)
+            log.warning("%s", line)
+            self._jobs.settlement.note(group.messages[end.first + end.size - 1], line)
+        sizer.stop_growing()

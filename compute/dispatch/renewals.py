@@ -1,0 +1,64 @@
+"""Decides whether a last retry may ask for a new process. The process decides whether one is needed.
+
+One input can break a process, so that all its later calls fail (`rank/recent_failures.py`). But a new process may take
+minutes to load a model, and is useless if the jobs themselves are at fault. So the task must have succeeded in this
+pool, and each replacement has to be repaid by time. This module has no clock.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from dataclasses import dataclass, field
+from typing import Final
+
+from .in_flight import Group
+
+UNPAID_MAX: Final = 10
+TIME_SHARE: Final = 0.1
+
+
+@dataclass(slots=True)
+class _Account:
+    repaid_s: deque[float] = field(default_factory=lambda: deque([0.0] * UNPAID_MAX, maxlen=UNPAID_MAX))
+    counted_s: float = 0.0  # The end of the latest replacement. Time in which replacements overlap counts once.
+
+
+@dataclass(slots=True)
+class _Replacement:
+    account: _Account
+    began_s: float
+    drained_s: float  # When the last call of the old process ended.
+
+
+class Renewals:
+    """Keeps an account for each task that has succeeded, with the times at which its latest replacements are repaid."""
+
+    def __init__(self) -> None:
+        self._accounts: dict[tuple[str, str], _Account] = {}
+        self._by_rank: dict[int, _Replacement] = {}
+
+    def note_success(self, group: Group) -> None:
+        if (group.queue, group.task) not in self._accounts:
+            self._accounts[group.queue, group.task] = _Account()
+
+    def allows(self, group: Group, now_s: float) -> bool:
+        """Return whether the last retries among these jobs may have their process replaced."""
+        account = self._accounts.get((group.queue, group.task))
+        return account is not None and account.repaid_s[0] <= now_s
+
+    def begin(self, group: Group, rank: int, now_s: float) -> None:
+        """Start timing the replacement of a rank's process."""
+        self._by_rank[rank] = _Replacement(self._accounts[group.queue, group.task], now_s, now_s)
+
+    def note_call(self, rank: int, assigned_s: float, now_s: float) -> None:
+        """Note the end of a call. The first call of a new process belongs to its cost, since it may load a model."""
+        if (replacement := self._by_rank.get(rank)) is None:
+            return
+        if assigned_s < replacement.began_s:
+            replacement.drained_s = now_s
+            return
+        account = self._by_rank.pop(rank).account
+        idle_s = max(0.0, assigned_s - replacement.drained_s)
+        cost_s = min(now_s - replacement.began_s - idle_s, now_s - account.counted_s)
+        account.repaid_s.append(max(now_s, account.repaid_s[-1]) + cost_s / TIME_SHARE)
+        account.counted_s = now_s
