@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from ...common.errors import Interrupted, JobCancelled
 from ...protocol.headers import TASK
+from ..process.garbage import garbage
 from ..tasks import forks
 from ..tasks.current_job import running_call
 from ..tasks.ending import Killed
@@ -60,6 +61,7 @@ def run_block(
             encoder.note(error)
             value, job = None, running.metadata[0]
             errors[running.call] = running.origin.pack_error(error, job, running.headers[TASK])
+            garbage.clear_frames()
         values.append(value)
         if running.is_killed or size > BYTES_MAX or generation != forks.generation():
             break

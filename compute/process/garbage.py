@@ -1,14 +1,19 @@
 """Frees the local variables of failed jobs.
 
 An exception and the frames of its traceback often refer to each other, so only the garbage collector frees them. It
-counts objects and not bytes, and may therefore leave a few large arrays alone for hours.
+counts objects and not bytes, and may therefore leave a few large arrays alone for hours. A pool cannot see a GPU's
+memory. So the frames are cleared before the next call, and an occasional collection frees the remaining cycles.
 """
 
 from __future__ import annotations
 
 import gc
 import os
+import threading
 import time
+from collections.abc import Iterator
+from traceback import walk_tb
+from types import FrameType
 from typing import Final
 
 from ...common.system import system
@@ -18,15 +23,32 @@ GROWTH_BYTES: Final = 32 << 20
 
 
 class Garbage:
-    """Set `is_left` when a job has failed, and call `collect` once its exception has been handled."""
+    """What failed calls have left. Call `add` with each exception, and `collect` once it has been handled."""
 
     def __init__(self) -> None:
         self.is_left = False
         self._next_s, self._size = 0.0, 0
+        self.clears_frames = False  # Only a pool's processes set this. Elsewhere, a debugger may need the variables.
+        self._errors: dict[int, list[BaseException]] = {}  # The keys are thread ids.
+
+    def add(self, error: BaseException) -> None:
+        """Note an exception. Its frames stay intact for now, because other errors of the same call may share them."""
+        self.is_left = True
+        if self.clears_frames:
+            self._errors.setdefault(threading.get_ident(), []).append(error)
+
+    def clear_frames(self) -> None:
+        """Free the variables of this thread's failed calls. Hooks and error trackers must have seen them by now."""
+        if not self._errors:
+            return
+        for frame in _finished_frames(self._errors.pop(threading.get_ident(), [])):
+            frame.clear()
+            frame.f_locals  # noqa: B018  # Before Python 3.13, this updates the copy that an earlier reader has left.
 
     def collect(self) -> None:
         if not self.is_left:
             return
+        self.clear_frames()
         began_s = time.monotonic()
         if began_s >= self._next_s or system.resident_bytes(os.getpid()) > self._size + GROWTH_BYTES:
             self.is_left = False
@@ -35,3 +57,31 @@ class Garbage:
 
 
 garbage: Final = Garbage()
+
+
+def _finished_frames(errors: list[BaseException]) -> set[FrameType]:
+    """Return the finished frames that these exceptions keep alive, which include the callers of their tracebacks."""
+    found: set[FrameType] = set()
+    frame: FrameType | None
+    for error in _with_related(errors):
+        for frame, _ in walk_tb(error.__traceback__):
+            # The collector tracks a frame only once no thread, generator or coroutine owns it. Clearing the frame of a
+            # suspended coroutine would close it, although it may be serving other jobs.
+            while frame is not None and frame not in found and gc.is_tracked(frame):
+                found.add(frame)
+                frame = frame.f_back
+    return found
+
+
+def _with_related(errors: list[BaseException]) -> Iterator[BaseException]:
+    """Yield these exceptions, their causes and contexts, and the members of groups, each of them once."""
+    waiting: list[BaseException | None] = [*errors]
+    seen = set()
+    while waiting:
+        error = waiting.pop()
+        if error is not None and id(error) not in seen:
+            seen.add(id(error))
+            yield error
+            waiting += error.__cause__, error.__context__
+            if isinstance(error, BaseExceptionGroup):
+                waiting += error.exceptions

@@ -1,7 +1,7 @@
-"""The exit handlers of a worker of a private executor.
+"""What a worker does with exit handlers, open files and its tasks' process pools when it exits.
 
-The program runs the handlers that its modules register on import. If each worker repeated them, they could overwrite
-the program's output. So a worker runs only what the initializer and the calls have registered.
+A program with a private executor runs the handlers that its modules register on import. If each worker repeated them,
+they could overwrite the program's output. So its workers run only what the initializer and the calls have registered.
 """
 
 from __future__ import annotations
@@ -19,9 +19,17 @@ from typing import Any, Final
 
 from ...capture.code.modules import is_own
 from ...common.system import system
+from .process_table import kill_family
 
 UNFINISHED: Final = "a worker process did not finish its hooks and exit handlers"
 PRIVATE_END_S: Final = 3.0  # The parent of a private pool kills its processes soon after this time.
+# The modules that define a `ProcessPoolExecutor`.
+EXECUTOR_MODULES: Final = (
+    "concurrent.futures.process",
+    "loky.process_executor",
+    "joblib.externals.loky.process_executor",
+)
+BROKEN_S: Final = 1.0  # How long an executor gets to notice that its processes have been killed.
 
 
 class OwnHandlers:
@@ -47,6 +55,28 @@ class OwnHandlers:
 
 
 own_handlers: Final = OwnHandlers()
+
+
+def kill_busy_executors() -> None:
+    """Kill the processes of each `ProcessPoolExecutor` with unfinished calls, since hooks would wait for them."""
+    for name in EXECUTOR_MODULES:
+        for manager in _busy_managers(name):
+            for pid in [*manager.processes]:
+                kill_family(pid)
+            manager.join(BROKEN_S)
+
+
+def stop_idle_executors() -> None:
+    """Shut down executors as Python does, since the exit handler of `multiprocessing` waits for their processes."""
+    for name in EXECUTOR_MODULES:
+        if hasattr(sys.modules.get(name), "_python_exit") and not _busy_managers(name):
+            sys.modules[name]._python_exit()
+
+
+def _busy_managers(module: str) -> list[Any]:
+    """Return the threads that manage the executors of this module that have unfinished calls."""
+    managers = [*getattr(sys.modules.get(module), "_threads_wakeups", ())]
+    return [each for each in managers if each.is_alive() and each.pending_work_items]
 
 
 def close_files() -> None:

@@ -1,22 +1,30 @@
-"""Tracks the subprocesses and threads that a coroutine's attempt starts, because cancelling it does not stop them."""
+"""Tracks the subprocesses and threads that a coroutine's attempt starts, because cancelling it does not stop them.
+
+The workers of a thread pool or a process pool may serve all attempts, so only a call in them belongs to one attempt.
+"""
 
 from __future__ import annotations
 
 import gc
 import os
 import subprocess
+import sys
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import cache, wraps
+from multiprocessing.process import BaseProcess
 from typing import Any, Final
-from weakref import WeakSet
+from weakref import WeakKeyDictionary, WeakSet, ref
 
-from ..process.process_table import GONE, kill_family
+from ..process.process_table import GONE, kill_family, started_ticks
+from ..process.worker_exit import EXECUTOR_MODULES
 
 _OWN_THREADS: Final = ("penstock", "asyncio-waitpid")  # These threads do none of a job's work.
+# A process whose target is in one of these modules may serve other jobs too.
+_SHARED_TARGETS: Final = (*EXECUTOR_MODULES, "multiprocessing.pool", "multiprocessing.managers")
 
 
 class AttemptWork:
@@ -24,15 +32,21 @@ class AttemptWork:
 
     def __init__(self) -> None:
         self._processes: list[subprocess.Popen[Any]] = []
-        self.killed = WeakSet[subprocess.Popen[Any]]()
+        # The pid and start time of each `multiprocessing` process. Polling one would disturb a thread that joins it.
+        self._children = WeakKeyDictionary[BaseProcess, tuple[int, int]]()
+        self.killed = WeakSet[subprocess.Popen[Any] | BaseProcess]()
         self._threads: list[threading.Thread] = []
-        self._calls: set[Future[Any]] = set()  # The unfinished calls in thread pools, as from `asyncio.to_thread`.
+        self._calls: set[Future[Any]] = set()  # The unfinished calls in executors, as from `asyncio.to_thread`.
+        self._results = set[ref[Any]]()  # The results from a `multiprocessing.Pool`, which keeps the unfinished ones.
         _watch()
         _current.set(self)
 
     @property
-    def has_threads(self) -> bool:
-        return bool(self._calls) or any(thread.is_alive() for thread in self._threads)
+    def is_running(self) -> bool:
+        """Whether a thread or a call in a pool is unfinished. Neither can be stopped on its own."""
+        if self._calls or any(thread.is_alive() for thread in self._threads):
+            return True
+        return any(_is_pending(each()) for each in [*self._results])
 
     @property
     def has_dead_handles(self) -> bool:
@@ -45,10 +59,22 @@ class AttemptWork:
         """Kill the subprocesses and their descendants, except for those that are in a session of their own."""
         while self._processes:
             process = self._processes.pop()
-            with suppress(*GONE):
-                if process.returncode is None and os.getsid(process.pid) == os.getsid(0):
-                    kill_family(process.pid)
-                    self.killed.add(process)
+            if process.returncode is None:
+                self._kill(process, process.pid)
+        while self._children:
+            child, (pid, ticks) = self._children.popitem()
+            if started_ticks(pid) == ticks:
+                self._kill(child, pid)
+        for each in self.killed:
+            if isinstance(each, BaseProcess):
+                with suppress(ValueError):  # The task has closed the handle.
+                    each.is_alive()  # `multiprocessing` keeps the handle until it has seen the exit.
+
+    def _kill(self, handle: subprocess.Popen[Any] | BaseProcess, pid: int) -> None:
+        with suppress(*GONE):
+            if os.getsid(pid) == os.getsid(0):
+                kill_family(pid)
+                self.killed.add(handle)
 
 
 _current: ContextVar[AttemptWork | None] = ContextVar("penstock-attempt-work", default=None)
@@ -66,7 +92,7 @@ def _call_for(work: AttemptWork | None, function: Callable[..., Any], /, *args: 
 def _watch() -> None:
     """Wrap the methods that start work. Audit events cannot replace that, since they name no process or thread."""
     create, start = subprocess.Popen.__init__, threading.Thread.start
-    submit: Callable[..., Future[Any]] = ThreadPoolExecutor.submit
+    launch = BaseProcess.start
 
     @wraps(create)
     def create_process(self: subprocess.Popen[Any], /, *args: Any, **kwargs: Any) -> None:
@@ -80,16 +106,73 @@ def _watch() -> None:
         if (work := _current.get()) is not None and not self.name.startswith(_OWN_THREADS):
             work._threads = [*(each for each in work._threads if each.is_alive()), self]
 
+    @wraps(launch)
+    def start_child(self: BaseProcess) -> None:
+        is_shared = getattr(getattr(self, "_target", None), "__module__", None) in _SHARED_TARGETS
+        launch(self)
+        if is_shared:
+            _watch_process_pools()
+        elif (work := _current.get()) is not None and self.pid and (ticks := started_ticks(self.pid)) is not None:
+            work._children[self] = self.pid, ticks
+
+    setattr(subprocess.Popen, "__init__", create_process)  # noqa: B010
+    setattr(threading.Thread, "start", start_thread)  # noqa: B010
+    setattr(BaseProcess, "start", start_child)  # noqa: B010
+    _watch_calls(ThreadPoolExecutor)
+    _watch_process_pools()
+
+
+def _watch_process_pools() -> None:
+    """Watch the kinds of process pools that have been imported so far.
+
+    This misses a call that is just starting the first pool of its kind, but that pool's thread then counts instead.
+    """
+    for name in EXECUTOR_MODULES:
+        if executor := getattr(sys.modules.get(name), "ProcessPoolExecutor", None):
+            _watch_calls(executor)
+    for name in ("ApplyResult", "IMapIterator"):
+        if result := getattr(sys.modules.get("multiprocessing.pool"), name, None):
+            _watch_results(result)
+
+
+@cache
+def _watch_calls(kind: Any) -> None:
+    submit = kind.submit
+
     @wraps(submit)
-    def submit_call(self: ThreadPoolExecutor, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    def submit_call(self: object, /, *args: Any, **kwargs: Any) -> Any:
         if (work := _current.get()) is None:
-            return submit(self, function, *args, **kwargs)
-        # The pool's threads serve all attempts, so only the call belongs to this one.
-        future = _call_for(None, submit, self, _call_for, work, function, *args, **kwargs)
+            return submit(self, *args, **kwargs)
+        if _shares_objects(self):
+            args = _call_for, work, *args
+        future = _call_for(None, submit, self, *args, **kwargs)
         work._calls.add(future)
         future.add_done_callback(work._calls.discard)
         return future
 
-    setattr(subprocess.Popen, "__init__", create_process)  # noqa: B010
-    setattr(threading.Thread, "start", start_thread)  # noqa: B010
-    setattr(ThreadPoolExecutor, "submit", submit_call)  # noqa: B010
+    kind.submit = submit_call
+
+
+def _shares_objects(executor: object) -> bool:
+    """Return whether an executor runs its calls in this interpreter, and so does not pickle them."""
+    isolated = getattr(sys.modules.get("concurrent.futures.interpreter"), "InterpreterPoolExecutor", ())
+    return isinstance(executor, ThreadPoolExecutor) and not isinstance(executor, isolated)
+
+
+@cache
+def _watch_results(kind: Any) -> None:
+    create = kind.__init__
+
+    @wraps(create)
+    def create_result(self: object, /, *args: Any, **kwargs: Any) -> None:
+        create(self, *args, **kwargs)
+        if (work := _current.get()) is not None:
+            work._results.add(ref(self, work._results.discard))
+
+    kind.__init__ = create_result
+
+
+def _is_pending(result: Any) -> bool:
+    """Return whether a `multiprocessing.Pool` is still working on this result."""
+    pool = getattr(result, "_pool", None)
+    return pool is not None and pool._state != "TERMINATE" and result._job in pool._cache

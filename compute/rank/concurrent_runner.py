@@ -33,6 +33,7 @@ from ...common.errors import JobCancelled
 from ...protocol.runs import IN_TURN, SHARED, Run
 from ..process.garbage import garbage
 from ..process.job_meter import MEASURED_S, meter, total_cpu_us, wall_us
+from ..process.worker_exit import kill_busy_executors
 from ..protocol.frames import BatchRuns, EndedJob, Fault, Frame, Kind, pack_ended, read, unpack_jobs
 from ..protocol.job_errors import job_cancelled, over_time, pack_error, stack_of, with_stacks
 from ..tasks.current_job import Reporter, Running, unlogged
@@ -133,6 +134,8 @@ class ConcurrentRunner:
         self._ended.send()
         if self._has_stuck_thread or self._is_doomed():
             raise Killed
+        if self.is_spoiled:
+            kill_busy_executors()
 
     async def _serve(self, frame: Frame) -> None:
         loop = asyncio.get_running_loop()
@@ -253,6 +256,7 @@ class ConcurrentRunner:
             self._coroutines.pop(key, None)
             if timer is not None:
                 timer.cancel()
+        garbage.clear_frames()
         if is_late or (coroutine.cancelling() and self._caller.cancelled(*key)):
             await self._stop_work(job, work)
         return _over_time(job, stack) if is_late else outcome
@@ -261,11 +265,11 @@ class ConcurrentRunner:
         """Stop what a cancelled coroutine has started, so that it does not run beside the job's next attempt."""
         loop, deadline_s = asyncio.get_running_loop(), perf_counter() + WORK_END_S
         work.kill_subprocesses()
-        while (work.has_threads or work.killed) and perf_counter() < deadline_s:
+        while (work.is_running or work.killed) and perf_counter() < deadline_s:
             await asyncio.sleep(WORK_END_S / 10)
             work.kill_subprocesses()  # A thread may have started the next one.
-        if work.has_threads:
-            left = "has left a thread running"
+        if work.is_running:
+            left = "has left a thread or a call in a process pool running"
             loop.set_default_executor(ThreadPoolExecutor())  # The other jobs must not wait for the stuck threads.
         elif work.has_dead_handles:
             left = "had started a subprocess that is still in use, and that was killed with it"
@@ -286,7 +290,9 @@ class ConcurrentRunner:
 
         def call() -> bytes | Fault:
             thread.append(threading.get_ident())
-            return self._caller.run_alone(job.task, job.body, job.metadata, job.place, job.reporter, 0.0)
+            outcome = self._caller.run_alone(job.task, job.body, job.metadata, job.place, job.reporter, 0.0)
+            garbage.clear_frames()
+            return outcome
 
         called = loop.run_in_executor(self._threads[name], copy_context().run, call)
         await asyncio.wait([called], timeout=job.frame.seconds or None)

@@ -9,9 +9,10 @@ import os
 import threading
 from typing import NoReturn
 
+from ..process.garbage import garbage
 from ..process.printing import flush_output
 from ..process.runners import runners
-from ..process.worker_exit import PRIVATE_END_S, UNFINISHED, close_files, own_handlers
+from ..process.worker_exit import PRIVATE_END_S, UNFINISHED, close_files, own_handlers, stop_idle_executors
 from ..protocol.pool_settings import END_S, PoolSettings
 from ..tasks.failure_log import FailureLog
 from ..tasks.hooks import Hooks
@@ -27,6 +28,7 @@ def start_calling(settings: PoolSettings, origin: JobOrigin) -> Calling:
 
     Failures in a local executor's pool are not logged, because its futures carry the errors.
     """
+    garbage.clears_frames = True
     calling = Calling(origin, Hooks(), FailureLog() if settings.logs_prints else None)
     adopt(calling, settings)
     return calling
@@ -68,6 +70,7 @@ def exit_worker(calling: Calling, status: int) -> NoReturn:
         if own_handlers.is_watching and not status:
             own_handlers.run()
         else:
+            stop_idle_executors()
             atexit._run_exitfuncs()  # `sys.exit` would first wait for all threads that tasks have started.
         if own_handlers.is_watching:
             close_files()

@@ -475,6 +475,8 @@ class Running:
             traceback.print_exception(error)
         _running.reset(self._token)
         open_calls.remove(self)
+        if self.coroutine is not None:  # It holds the call's exception, and copies of the context keep this object.
+            self.coroutine = None
         if self._unfinished is not None:
             for is_stderr in [is_stderr for is_stderr, text in [*self._unfinished.items()] if text]:
                 self.printed("\n", is_stderr)
