@@ -57,6 +57,7 @@ GONE = bug(
     "a worker is killed without its children",
     {
         "penstock.compute.process.process_table.kill_family": spare_children,
-        "penstock.common.system.kill_group": spare_children,
+        "penstock.common.system.linux.kill_group": spare_children,
+        "penstock.common.system.linux.take_group_along": lambda right: None,
     },
 )

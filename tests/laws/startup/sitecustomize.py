@@ -11,5 +11,8 @@ if bug := os.environ.get("LAWS_BUG"):
 
     from sim.planting import planted
 
-    planting = planted(resolve_name(bug))
-    planting.__enter__()  # The bug stays until the process exits.
+    try:
+        planting = planted(resolve_name(bug))
+        planting.__enter__()  # The bug stays until the process exits.
+    except Exception as error:  # Python would only print it, and run without the bug.
+        raise SystemExit(f"{bug} cannot be planted: {error!r}") from error
