@@ -140,7 +140,7 @@ class Pull(NamedTuple):
     # The kinds of job (task and resource needs) to accept, numbered as in broker/queues/kind_index.py, or None for all.
     kinds: tuple[int, ...] | None = None
     shared: bool = False  # Whether the lease belongs to all of the user's sessions, and outlives this session.
-    only: Ranges = ()  # In a fair queue, the messages that the primary has chosen, in order. From protocol 4 on.
+    only: Ranges = ()  # The messages that the primary has chosen, if any, in order. From protocol 4 on.
 
 
 class Ack(NamedTuple):

@@ -10,11 +10,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import islice
 from typing import Final, NamedTuple
 
 from ...common.units import age_text
 from ...peers import commands as cmd
 from ...protocol.limits import WANTED_MAX
+from ..commands.retries import find_last_attempts
 from ..queues.job_records import NACKED
 from ..queues.kind_index import Wanted
 from ..queues.message_ranges import READY, Failure, PendingRange
@@ -29,6 +31,10 @@ MANY: Final = 10  # A pool that has failed this many different jobs in a row may
 # How long a retry waits for another host: if the fault seems to be the job's, if nothing is known, and if the fault
 # seems to be the host's.
 BRIEF_MS, UNSURE_MS, LONG_MS = 5_000, 300_000, 86_400_000
+# The longest waits after a job's first, second and later failures. They do not apply before its last attempt.
+CAPS_MS: Final = (5_000, 20_000, 80_000)
+JUDGED_MAX: Final = 64  # The most ranges of failed jobs, and of other jobs, that are judged at the head of a queue.
+SKIMMED_MAX: Final = 2_048  # The most ranges of jobs among which one request looks for retries.
 PAUSE_MAX_MS: Final = 300_000
 REPORTED_MS: Final = 3_600_000  # A pool is reported as failing for this long after its latest failure.
 
@@ -79,6 +85,16 @@ class Verdict(NamedTuple):
     user: int
 
 
+class Wait(NamedTuple):
+    """A job that has failed in the pool `taker`, and is left to `hosts` for up to `left_ms`."""
+
+    offset: int
+    taker: Taker
+    reason: str
+    hosts: list[str]
+    left_ms: int
+
+
 class BadHosts:
     """Decides which jobs a pool does not get. `latest` has the sources of each session's latest pull."""
 
@@ -117,7 +133,7 @@ class BadHosts:
         now_ms, (work, stop) = self._context.now_ms, _find_work(queue, first)
         end, item = min(end, stop or end), queue.groups[""].pending.at(first)
         if item is not None and (record := queue.job_records.at(first)) is not None:
-            end = min(end, record.end)
+            end = min(end, item.end, record.end)
             if self._awaited_hosts(session, queue, item, first)[0]:
                 return Verdict(end, False, work.user)
         score = self.scores.get(session, {}).get(work)
@@ -137,19 +153,32 @@ class BadHosts:
         """Return a sentence if a waiting job is left to other hosts, or else ""."""
         if "" not in queue.groups or (item := queue.groups[""].pending.at(offset)) is None:
             return ""
+        if (wait := self._find_wait(queue, item, offset)) is None:
+            return ""
+        return (
+            f"it waits up to {age_text(wait.left_ms / 1000)} for a free rank on {' or '.join(wait.hosts)}, "
+            f"because it has failed on {wait.taker.host} with {wait.reason}. If the job itself is "
+            f"wrong, run `penstock job cancel {queue.name}/{offset}`"
+        )
+
+    def find_long_wait(self, queue: Queue) -> Wait | None:
+        """Return the first job whose last attempt is due, and is left to other hosts for more than a brief time."""
+        if "" not in queue.groups or not (pending := queue.groups[""].pending).failed:
+            return None
+        ready = islice(pending.ready_ranges(self._context.now_ms), SKIMMED_MAX)
+        last = ((it, part.first) for it in ready if it.failures for part in find_last_attempts(queue, it.span))
+        waits = (self._find_wait(queue, item, offset) for item, offset in islice(last, JUDGED_MAX))
+        return next((it for it in waits if it is not None and it.left_ms > BRIEF_MS), None)
+
+    def _find_wait(self, queue: Queue, item: PendingRange, offset: int) -> Wait | None:
         failures = {it.owner: it for it in _failures(queue, offset)}
         for taker in self._takers(queue, offset) if failures else ():
             if taker.owner not in failures:
                 continue
             hosts, left_ms = self._awaited_hosts(taker.session, queue, item, offset)
             if hosts:
-                others = " or ".join(sorted(hosts)[:MANY])
-                return (
-                    f"it waits up to {age_text(left_ms / 1000)} for a free rank on {others}, "
-                    f"because it has failed on {taker.host} with {failures[taker.owner].reason}. If the job itself is "
-                    f"wrong, run `penstock job cancel {queue.name}/{offset}`"
-                )
-        return ""
+                return Wait(offset, taker, failures[taker.owner].reason, sorted(hosts)[:MANY], left_ms)
+        return None
 
     def is_failing(self, session: int, queue: Queue) -> bool:
         """Return whether a pool has lately failed many jobs of a task in a row, while they work on other hosts."""
@@ -186,6 +215,8 @@ class BadHosts:
                 if it.score.is_proven or (it.host not in tried and self._is_at_work(it, queue, offset))
             }
             awaited, wait_ms = awaited | working, LONG_MS if working else UNSURE_MS if len(tried) == 1 else BRIEF_MS
+        if not any(find_last_attempts(queue, item.span._replace(first=offset, end=offset + 1))):
+            wait_ms = min(wait_ms, CAPS_MS[min(len(failures), len(CAPS_MS)) - 1])
         since_ms = max(failures[-1].at_ms, queue.clock.stamp_ms(item.due_ms) if item.due_ms > READY else 0)
         left_ms = since_ms + wait_ms - self._context.now_ms
         return awaited if left_ms > 0 else set(), left_ms

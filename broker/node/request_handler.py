@@ -443,7 +443,18 @@ class RequestHandler:
             queues, bad_hosts = filter(None, map(state.queues.get, pool["queues"])), self.blocking.bad_hosts
             failing = [queue.name for queue in queues if bad_hosts.is_failing(pool["session"], queue)]
             pool |= {name: value for name, value in (("failing", failing), ("drain", drain_of(state, pool))) if value}
+        self._add_long_waits(listed["items"], caller)
         return ReadResult(listed)
+
+    def _add_long_waits(self, pools: list[dict[str, Any]], caller: Caller | None) -> None:
+        """For each queue of these pools, note one last attempt that waits for other hosts, where it has failed."""
+        by_session = {pool["session"]: pool for pool in pools}
+        names = sorted({name for pool in pools for name in pool["queues"]})
+        for queue in filter(None, map(self.context.state.queues.get, names)):
+            wait = self.blocking.bad_hosts.find_long_wait(queue)
+            if wait is not None and (pool := by_session.get(wait.taker.session)) is not None:
+                offset = wait.offset if only_of(caller, queue.name) is None else None
+                pool.setdefault("waits", []).append((queue.name, offset, wait.hosts, wait.left_ms))
 
     def _describe(
         self, state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None

@@ -397,9 +397,14 @@ class Group:
                 break
         return pieces
 
-    def next_ranges(self, next_offset: int, now_ms: int, count: int, numbers: Numbers | None) -> list[Span]:
-        """Return the next `count` ranges of ready messages or more, roughly in delivery order."""
-        fresh = list(islice(self.fresh(next_offset, 0, numbers), count))
+    def next_ranges(
+        self, next_offset: int, now_ms: int, count: int, numbers: Numbers | None, all_fresh: bool = False
+    ) -> list[Span]:
+        """Return the next `count` ranges of ready messages or more, roughly in delivery order.
+
+        Failed and other messages are counted separately. With `all_fresh`, `numbers` restricts only pending messages.
+        """
+        fresh = list(islice(self.fresh(next_offset, 0, None if all_fresh else numbers), count))
         first = fresh[0][0] if fresh else next_offset
         pending = self.pending
         ready = pending.first_ready(now_ms, count, self.kinds.numbers if numbers is None else numbers)

@@ -23,7 +23,7 @@ class KeyOrder:
     Each key has an owner: the message with it that is leased or waiting for a retry.
     """
 
-    __slots__ = ("_blocked", "_owned", "_owner", "ranges")
+    __slots__ = ("_blocked", "_owned", "_owner", "checked", "ranges")
 
     def __init__(self) -> None:
         self._owner: dict[str, int] = {}
@@ -31,6 +31,7 @@ class KeyOrder:
         # For each ordering key, the sorted ranges [first, end) of the messages that wait until the key is free.
         self._blocked: dict[str, list[tuple[int, int]]] = {}
         self.ranges = 0  # The number of those ranges.
+        self.checked = 0  # All failed messages below this offset have claimed their keys. This is not replicated.
 
     def claim(self, key: str | None, offset: int) -> bool:
         """Mark an ordering key as in use by the message at `offset`, and return True.

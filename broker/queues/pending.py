@@ -3,8 +3,9 @@
 `PendingChunks` holds the ranges by offset. It is the source of truth, and is what a checkpoint stores.
 
 To find the next message to deliver, this module keeps indexes for each *lane*, which is a combination of a job kind
-(`kind_index.py`) and a priority. Each lane has a heap of ready offsets and two timer queues for delayed messages: one
-in log time and one in wall-clock time (`wall_clock.py`). Another timer queue finds messages whose TTL has passed.
+(`kind_index.py`), a priority and whether the messages have failed. Each lane has a heap of ready offsets and two timer
+queues for delayed messages: one in log time and one in wall-clock time (`wall_clock.py`). Another timer queue finds
+messages whose TTL has passed.
 
 Nothing is ever removed from the middle of an index, so an index may list a range that has been removed or changed. Each
 lookup checks the range against `PendingChunks` and discards stale entries.
@@ -24,14 +25,21 @@ from .pending_chunks import CHUNK_BITS, PendingChunks
 from .timer_queue import BUCKET_BITS, TimerQueue, ascending
 from .wall_clock import MOMENT, WallClock
 
-# Pending messages are indexed by *lane*, a number that has the priority in this many low bits and the job kind's number
-# above them.
-LANE_BITS = 4
-PRIORITY = (1 << LANE_BITS) - 1
+# Pending messages are indexed by *lane*, a number that has the priority and the flag FAILED in this many low bits, and
+# the job kind's number above them.
+LANE_BITS = 5
+FAILED = 1 << 4  # Failed messages have their own lanes, so that retries that wait for another host hide no other job.
+PRIORITY = FAILED - 1
+LOW_BITS = FAILED | PRIORITY
 NUMBER_BITS = 8  # The number of bits needed for the number of a job kind (task and resource needs).
 NUMBER_MASK = (1 << NUMBER_BITS) - 1
 # An index of pending messages is cleaned up when its stale entries outnumber the pending ranges by this many.
 STALE_MAX = 10_000
+
+
+def _low_bits(item: PendingRange) -> int:
+    """Return the part of a range's lane that does not depend on its job kind."""
+    return item.priority | FAILED if item.failures else item.priority
 
 
 class PendingIndex(Protocol):
@@ -74,9 +82,9 @@ class PendingMessages:
         self.kinds = kinds
         self.chunks = chunks
         self.shares: PendingIndex | None = None  # The index of a fair queue, once it is needed. It is not replicated.
-        # For each lane (job kind and priority), a heap of the first offsets of the ranges that are ready.
+        # For each lane, a heap of the first offsets of the ranges that are ready.
         self._ready_heaps: dict[int, list[int]] = {}
-        # For each lane (job kind and priority), the ranges with a due time, whether or not it has passed. `_timers` has
+        # For each lane, the ranges with a due time, whether or not it has passed. `_timers` has
         # the due times in log time, and `_moments` has those in wall-clock time.
         self._timers: dict[int, TimerQueue] = {}
         self._moments: dict[int, TimerQueue] = {}
@@ -137,8 +145,14 @@ class PendingMessages:
 
     def _lane_of(self, item: PendingRange) -> int:
         if len(self.kinds.names) == 1:
-            return item.priority
-        return self.kinds.number_at(item.first) << LANE_BITS | item.priority
+            return _low_bits(item)
+        return self.kinds.number_at(item.first) << LANE_BITS | _low_bits(item)
+
+    def _lanes(self, priority: int, numbers: Numbers) -> list[int]:
+        lanes = [number << LANE_BITS | priority for number in numbers]
+        if self.failed:
+            lanes += [lane | FAILED for lane in lanes]
+        return lanes
 
     def _count(self, item: PendingRange, count: int) -> None:
         self.total += count
@@ -225,8 +239,8 @@ class PendingMessages:
     def next_undelayed(self, priority: int, numbers: Numbers) -> PendingRange | None:
         """Return the first undelayed range of messages with this priority and one of these job kinds, or None."""
         found = None
-        for number in numbers:
-            item = self._next_undelayed(number << LANE_BITS | priority)
+        for lane in self._lanes(priority, numbers):
+            item = self._next_undelayed(lane)
             if item is not None and (found is None or item.first < found.first):
                 found = item
         return found
@@ -256,8 +270,8 @@ class PendingMessages:
         self, by_lane: dict[int, TimerQueue], priority: int, now_ms: int, numbers: Numbers
     ) -> PendingRange | None:
         found = None
-        for number in numbers if by_lane else ():
-            item = self._next_due(by_lane, number << LANE_BITS | priority, now_ms)
+        for lane in self._lanes(priority, numbers) if by_lane else ():
+            item = self._next_due(by_lane, lane, now_ms)
             if item is not None and (found is None or (item.due_ms, item.first) < (found.due_ms, found.first)):
                 found = item
         return found
@@ -285,14 +299,14 @@ class PendingMessages:
             self.put(item._replace(due_ms=READY))
 
     def _if_ready(self, first: int, lane: int) -> PendingRange | None:
-        """Return the pending range that starts at `first` if it is still ready and has the priority in `lane`."""
+        """Return the pending range that starts at `first` if it is still ready and belongs to `lane`."""
         item = self._beginning_at(first)
-        return item if item is not None and item.due_ms == READY and item.priority == lane & PRIORITY else None
+        return item if item is not None and item.due_ms == READY and _low_bits(item) == lane & LOW_BITS else None
 
     def _if_due(self, due_ms: int, first: int, lane: int) -> PendingRange | None:
-        """Return the pending range that starts at `first` if it still has `due_ms` and the priority in `lane`."""
+        """Return the pending range that starts at `first` if it still has `due_ms` and belongs to `lane`."""
         item = self._beginning_at(first)
-        return item if item is not None and item.due_ms == due_ms and item.priority == lane & PRIORITY else None
+        return item if item is not None and item.due_ms == due_ms and _low_bits(item) == lane & LOW_BITS else None
 
     def _if_expiring(self, expires_ms: int, first: int) -> PendingRange | None:
         item = self._beginning_at(first)
@@ -439,10 +453,11 @@ class PendingMessages:
     def first_ready(self, now_ms: int, count: int, numbers: Numbers) -> Iterator[PendingRange]:
         """Yield the candidates for the next `count` deliveries, without removing them.
 
-        For each priority and each job kind in `numbers`, these are the first `count` undelayed ranges and the first
+        For each lane of the job kinds in `numbers`, these are the first `count` undelayed ranges and the first
         `count` delayed ranges that are due.
         """
-        for lane in [number << LANE_BITS | priority for priority in self.priorities() for number in numbers]:
+        for lane in [lane for priority in self.priorities() for lane in self._lanes(priority, numbers)]:
+            self._next_undelayed(lane)  # This call is made only to discard stale entries.
             heap = ascending(self._ready_heaps.get(lane, []))
             ready = (item for first in heap if (item := self._if_ready(first, lane)) is not None)
             due = [

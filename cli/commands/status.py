@@ -90,8 +90,9 @@ def health(options: Options, ready: bool, is_all: bool) -> int:
 
     With --all, also reports nodes that are down or low on space, hosts that keep failing a task, schedules that paused
     themselves, dead jobs, paused queues, queues whose messages have waited over a minute, and notices that cannot be
-    delivered. Each problem comes with a command to investigate or fix it. Pools with different code for one task, and
-    tokens of pools that expire within two weeks, get a warning that does not change the exit code.
+    delivered. Each problem comes with a command to investigate or fix it. Pools with different code for one task,
+    tokens of pools that expire within two weeks, and a job whose last attempt waits for another host get a warning that
+    does not change the exit code.
 
     If the broker has users, --ready and --all need a login or a token with the `monitor` role.
     """

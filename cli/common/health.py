@@ -16,8 +16,8 @@ from ...client import alerts
 from ...client.health import READY_S, REFUSES_RESULTS, problems_in
 from ...common.errors import Closed, LimitReached, NoQuorum, NotFound, PenstockError, PermissionDenied, Unauthenticated
 from . import output
+from .health_warnings import find_warnings
 from .options import Options
-from .pool_warnings import find_warnings
 
 if TYPE_CHECKING:
     from ...client import Client
@@ -62,7 +62,7 @@ def problems(options: Options) -> list[str]:
 def attention(options: Options, cluster: ClusterInfo) -> list[str]:
     """Return the problems of the whole broker, worst first, each with a command to investigate or fix it.
 
-    Also print warnings about the pools. `cluster` may come from a node that knows no primary.
+    Also print warnings. `cluster` may come from a node that knows no primary.
     """
     if cluster.primary is None:
         return [*map(_line, alerts.of_cluster(cluster))]

@@ -462,6 +462,7 @@ def pool_offers(queue: str | None = None) -> Steps[list[PoolOffer]]:
                 item.get("path", ""),
                 "blocks" in item,
                 item.get("token"),
+                item.get("waits", ()),
             )
             for item in body["items"]
             if queue is None or queue in item["queues"]

@@ -168,7 +168,8 @@ class PoolOffer(NamedTuple):
 
     `runs` has (queue, task) pairs, and is empty if the pool or the broker is older than 0.4.0. `path` is the PATH in
     which the pool looks for commands. `runs_blocks` is true if it can run a block of an executor's calls. `token` has
-    the name and the expiry time of the pool's token, if that expires.
+    the name and the expiry time of the pool's token, if that expires. `waits` has (queue, offset, hosts, milliseconds
+    left) for jobs that have failed in this pool, and whose last attempt waits for other hosts.
     """
 
     info: PoolInfo
@@ -176,6 +177,7 @@ class PoolOffer(NamedTuple):
     path: str
     runs_blocks: bool = False
     token: tuple[str, int] | None = None
+    waits: tuple[tuple[str, int | None, tuple[str, ...], int], ...] = ()
 
 
 class Reason(NamedTuple):

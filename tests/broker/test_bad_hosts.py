@@ -6,6 +6,7 @@ import pytest
 from kit.lab import Job, Lab
 
 from penstock.broker.node.bad_hosts import BRIEF_MS, LONG_MS, UNSURE_MS, BadHosts
+from penstock.broker.queues.message_ranges import NEVER, READY, PendingRange
 
 from .test_access import Office, key
 
@@ -121,12 +122,107 @@ def test_the_failures_of_one_user_keep_no_job_of_another_user_from_a_pool(option
     lab.add([Job(500, "c")] * 2_000, office["pia"])
     lab.run(until=lambda: len(lab.done) >= 8)
     lab.add([GOOD], office["paul"])
-    if "ordered_by" in options:  # Here no job overtakes, so the other user's job must only not add to the wait.
+    if "ordered_by" in options:  # The other user's job is too far back to overtake, so the pool must not pause.
         before = lab.failures["c"]
         lab.run(until=lambda: lab.failures["c"] > before + 20)
     else:
         assert lab.list("failing") == {"c": ("q",)}
         assert lab.run(until=lambda: 2_000 in lab.done) < 2_000
+
+
+def start_beside_busy_host(ranks=1, **options):
+    """Return a lab in which host a is idle, and the first `ranks` jobs keep host b busy."""
+    lab = Lab("b", ranks, **options)
+    lab.run([Job(10**9)] * ranks, until=lambda: lab.is_running("b"))
+    lab.start("a")
+    lab.report("a")
+    return lab
+
+
+@pytest.mark.parametrize("options", [{}, {"fair_by": "tenant"}, {"ordered_by": "key"}])
+@pytest.mark.parametrize(("is_drained", "of_queue", "of_job"), [(False, 6, {}), (True, 2, {"max_failures": 6})])
+def test_rule_42_only_the_last_attempt_waits_for_long(options, is_drained, of_queue, of_job):
+    lab = start_beside_busy_host(step_ms=500, max_failures=of_queue, **options)
+    if is_drained:
+        assert lab.user.do("pool_drain", pool="b").ok
+    lab.add([WRONG], **of_job)
+    for before, cap_ms in enumerate((0, 5_000, 20_000, 80_000, 80_000)):
+        assert lab.list("waits") == {}
+        assert cap_ms <= lab.run(until=lambda before=before: lab.failures["a"] > before) <= cap_ms + 2_000
+    lab.wait(100_000)
+    assert lab.list("waits") == {"a": (("q", 1, ("b",), pytest.approx(LONG_MS - 100_000, abs=2_000)),)}
+
+
+def test_a_long_wait_names_its_job_only_to_users_who_may_read_it():
+    office = Office()
+    office.admin.do("delete", name="q")
+    lab = start_beside_busy_host(world=office, key=key("admin"), max_failures=2)
+    lab.run([WRONG], until=lab.failures.total)
+    for user, offset in (office.admin, 1), (office["pia"], None):
+        assert [wait[:2] for it in user.do("pools").ok["items"] for wait in it.get("waits", ())] == [("q", offset)]
+
+
+@pytest.mark.parametrize("withheld", [1, 300])
+@pytest.mark.parametrize(
+    ("options", "properties"),
+    [({"ordered_by": "key"}, {}), ({"ordered_by": "key"}, {"ttl_ms": 10**8}), ({}, {"priority": 3})],
+)
+def test_rule_42_withheld_retries_hold_up_no_other_key(withheld, options, properties):
+    lab = start_beside_busy_host(ranks=20, max_failures=2, **options)
+    lab.add([Job(0, "a", key=f"bad{at}") for at in range(withheld)], **properties)
+    lab.run(until=lambda: lab.failures["a"] == withheld)
+    if options:
+        lab.add([Job(0, key="bad0")] * 600, **properties)
+    first = len(lab.jobs)
+    lab.add([Job(0, task=("plot", "save")[at % 2], key=f"good{at % 3}") for at in range(30)], **properties)
+    assert lab.run(until=lambda: len(lab.done) == 30) < 2_000
+    assert (lab.done, lab.dead) == ([*range(first, first + 30)], 0)
+
+
+@pytest.mark.parametrize("options", [{}, {"ordered_by": "key"}])
+def test_long_waits_hide_no_retry_whose_wait_is_over(options):
+    lab = start_beside_busy_host(ranks=20, max_failures=2, **options)
+    lab.add([Job(0, "a", key=f"k{at}") for at in range(400)])
+    lab.add([WRONG], max_failures=3)
+    lab.run(until=lambda: lab.failures["a"] == 401)
+    assert 5_000 <= lab.run(until=lambda: lab.failures["a"] == 402) < 8_000
+    assert lab.dead == 0
+
+
+def test_other_keys_overtake_the_jobs_of_a_paused_task():
+    lab = Lab("ab", ranks=1, ordered_by="key")
+    lab.run([Job(2_000, "a", key=f"k{at}") for at in range(100)], until=lambda: len(lab.done) >= 4)
+    assert lab.list("failing") == {"a": ("q",)}
+    lab.add([Job(0, "a", key="late"), Job(0, task="plot", key="late"), Job(0, task="plot", key="other")])
+    assert lab.run(until=lambda: 102 in lab.done) < 500
+    lab.run()
+    assert lab.done.index(100) < lab.done.index(101)
+
+
+@pytest.mark.parametrize("seed", range(0, 12, 3))
+def test_keys_keep_their_order_and_no_job_is_lost_whatever_is_withheld(seed, monkeypatch):
+    monkeypatch.setattr("penstock.broker.node.job_choice.AHEAD_MAX", 12)
+    monkeypatch.setattr("penstock.broker.node.job_choice.JUDGED_MAX", 3)
+    lab, random = Lab(ranks=3, ordered_by="key", max_failures=None), Random(seed)
+    for _ in range(40):
+        tasks = random.choices([("c", "fit"), ("bc", "plot"), ("", "save")], k=random.randint(1, 9))
+        jobs = [Job(300, *task, f"k{random.randrange(5 + 5 * seed)}") for task in tasks]
+        lab.add(jobs, **random.choice(({}, {}, {"ttl_ms": 10**8})))
+        lab.wait(random.choice((0, 200)))
+    lab.run()
+    by_key = sorted(range(len(lab.jobs)), key=lambda at: lab.jobs[at].key)
+    assert sorted(lab.done, key=lambda at: lab.jobs[at].key) == by_key
+
+
+def test_no_job_overtakes_an_imported_retry_that_has_not_claimed_its_key():
+    lab = start_beside_busy_host(ranks=100, ordered_by="key")
+    lab.user.do("pool_drain", pool="a")
+    lab.add([Job(0, key=f"k{at}") for at in (*range(80), 79)])
+    group = lab.world.node.context.state.queue("q").groups[""]
+    group.add_pending(PendingRange(100, 180, 1, 1, 0, READY, NEVER))  # An import does the same.
+    lab.user.do("pool_resume", pool="a")
+    lab.run(left=100)
+    assert lab.done.index(179) < lab.done.index(180)
 
 
 SWEEPS = {

@@ -311,8 +311,8 @@ def test_the_first_ready_messages_are_found_without_reading_all(seed: int) -> No
     ]
     for count in (1, 3, 1000):
         expected = []
-        for priority in sorted({item.priority for item in ready}, reverse=True):
-            own = [item for item in ready if item.priority == priority]
+        for lane in sorted({(item.priority, not item.failures) for item in ready}, reverse=True):
+            own = [item for item in ready if (item.priority, not item.failures) == lane]
             expected += [item for item in own if item.due_ms == READY][:count]
             expected += sorted((it for it in own if it.due_ms > 0), key=lambda it: (it.due_ms, it.first))[:count]
         assert list(pending.first_ready(now_ms, count, ONE_TASK)) == expected

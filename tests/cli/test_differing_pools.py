@@ -6,8 +6,8 @@ import time
 import pytest
 from kit.waiting import wait_until
 
-from penstock import PoolInfo
-from penstock.cli.common import pool_warnings
+from penstock import PoolInfo, connect
+from penstock.cli.common import health_warnings
 from penstock.client.connection import operations
 from penstock.client.types.info import PoolOffer
 from penstock.client.types.job_errors import job_failed
@@ -46,6 +46,40 @@ def test_health_warns_only_of_code_that_really_differs_and_stop_counts_what_it_i
     job.cancel()
 
 
+@pytest.mark.slow
+def test_health_only_warns_of_a_last_attempt_that_waits_for_another_host(desk, request):
+    def report(host):
+        about = dict.fromkeys(("pid", "ranks", "busy", "in_hand", "done", "failed", "started_ms"), 1)
+        about |= {"queues": [desk.queue], "host": host, "name": "p", "phase": "ready", "tasks": ""}
+        yield operations._request("pool_report", **about)
+
+    def pull():
+        return (yield operations._request("pull", queue=desk.queue, messages=1, lease_ms=600_000)).body["lease"]
+
+    def fail():
+        lease = yield from pull()
+        yield operations._request("nack", lease=lease, ranges=[[1, 1]])
+
+    def warns():
+        busy._run(report("n1"))
+        idle._run(report("n2"))
+        done = desk.penstock("health", "--all", "--json")
+        assert (done.returncode, json.loads(done.stdout)) == (0, {"ok": True, "problems": []})
+        return f"the job {desk.queue}/1 has failed on n2, and its last attempt waits" in done.stderr
+
+    desk.client.create_queue(desk.queue, max_failures=2)
+    jobs = [desk.client.submit(desk.queue, {}) for _ in range(2)]
+    busy, idle = (connect(desk.daemon.endpoint, name=name) for name in ("busy", "idle"))
+    request.addfinalizer(busy.close)
+    request.addfinalizer(idle.close)
+    assert not warns()
+    busy._run(pull())
+    idle._run(fail())
+    wait_until(warns, "the warning")
+    for job in jobs:
+        job.cancel()
+
+
 @pytest.mark.parametrize(
     ("pool", "token", "days", "warns"),
     [("p", "lab", 13, True), ("p", "lab", 15, False), ("slurm/abc123", "penstock-abc123", 1, False)],
@@ -59,7 +93,7 @@ def test_health_warns_of_a_token_that_expires_soon_unless_an_allocation_ends_wit
         yield
 
     monkeypatch.setattr(operations, "pool_offers", offers)
-    assert [f"'{token}' of the pool {pool} on n4" in it for it in pool_warnings.find_warnings(broker.connect())] == [
+    assert [f"'{token}' of the pool {pool} on n4" in it for it in health_warnings.find_warnings(broker.connect())] == [
         True
     ] * warns
 

@@ -48,10 +48,11 @@ class Lab:
         self.user, self._pulls = Client(self.world, "user", self.user.session), {}
         self._report_ms = self.world.now_ms + REPORT_MS
 
-    def add(self, jobs, user=None):
+    def add(self, jobs, user=None, **properties):
         headers = [{"penstock-task": it.task} | ({"penstock-key": it.key} if it.key else {}) for it in jobs]
         self.jobs += jobs
-        assert (user or self.user).append("q", *[b"\x80"] * len(jobs), headers=headers).ok
+        payload = wire.pack_payload([b"\x80"] * len(jobs), headers)
+        assert (user or self.user).do("append", payload, queue="q", count=len(jobs), **properties).ok
 
     def run(self, jobs=(), left=0, until=None):
         """Add jobs, and return the time until only `left` jobs are unfinished, or until `until` returns true."""

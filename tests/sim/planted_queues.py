@@ -349,3 +349,13 @@ def _(right, leasing, session, queue):
 @plant("a retry waits for all hosts", 42, "penstock.broker.node.bad_hosts.BadHosts._awaited_hosts", feature="hosts")
 def _(right, hosts, session, queue, item, offset):
     return ({"another host"}, 1) if item.failures > 2 else right(hosts, session, queue, item, offset)
+
+
+@plant("each retry waits like the last", 42, "penstock.broker.commands.retries.find_last_attempts", feature="hosts")
+def _(right, queue, span):
+    return iter([span])
+
+
+@plant("a withheld retry holds up all keys", 42, "penstock.broker.node.job_choice._first_jobs", feature="hosts")
+def _(right, spans):
+    return right(spans[:1])

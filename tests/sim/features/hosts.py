@@ -1,7 +1,13 @@
-"""Pools on three hosts, of which one fails every job, and an operator who drains them: no job waits forever."""
+"""Pools on three hosts, of which one fails every job, and an operator who drains them: no job waits forever.
+
+Two further hosts serve a queue of their own. One of them stays busy or drained to the end, so no retry may wait for it.
+"""
+
+from collections import Counter
 
 from penstock.peers.commands import DrainPools, EndSession, LosePool, NotePool, Pull
 
+from ..checks import Broken
 from ..consumers import LATER_MS, Asker, LeaseConsumer, Sender
 from ..ledger import DONE, none_lost, one_at_a_time
 from .feature import Feature, queue
@@ -9,6 +15,10 @@ from .feature import Feature, queue
 QUEUES = _, FAIR, KEYED = "bench", "fair-bench", "keyed-bench"
 HOSTS = ("ash", "birch", "rotten")
 REPORT_MS = 1_000
+LONELY = "lonely-bench"
+LONELY_KEYS = "abcadebfg"  # These are too few jobs to make a pool pause.
+OPTIONS = {QUEUES[0]: {}, FAIR: {"fair_by": "tenant"}, KEYED: {"ordered_by": "key"}, LONELY: {"ordered_by": "key"}}
+DENIED_MAX = 8  # A fault may end all pulls that a client has under way, so a few empty replies prove nothing.
 
 
 class Student(Sender):
@@ -30,7 +40,8 @@ class Ash(LeaseConsumer):
         if now_ms >= self._report_ms and self.under_way < 8:
             self._report_ms = now_ms + REPORT_MS
             about = dict.fromkeys(("pid", "ranks", "busy", "in_hand", "done", "failed", "started_ms"), 1)
-            about |= {"queues": QUEUES, "host": self.host, "name": "p", "phase": "ready", "tasks": ""}
+            about |= {"queues": self.queues, "host": self.host, "name": "p", "phase": "ready", "tasks": ""}
+            about["runs"] = [(LONELY, "fit")] if LONELY in self.queues else []
             self.ask("pool_report", about, lambda request: None)
         return min(super().act(now_ms), max(self._report_ms, now_ms + 100))
 
@@ -57,6 +68,59 @@ class Rotten(Ash):
         return True
 
 
+class Hermit(Sender):
+    """Sends one job for each letter of LONELY_KEYS, spread over the storm. A job fails once, except on `Oak`."""
+
+    def send(self):
+        sent = sum(it.op == "append" and it.queue == LONELY for it in self.world.ledger.asked)
+        if sent < min(len(LONELY_KEYS), self.world.now_ms // 1_500):
+            headers = [{"penstock-key": LONELY_KEYS[sent], "penstock-task": "fit"}]
+            self.publish([f"{id}|1" for id in self.fresh_ids(1)], headers=headers, queue=LONELY)
+
+
+class Oak(Ash):
+    """Shows that the task works here. After that, it is too busy to pull, and in every other seed it is drained."""
+
+    queues, host, ops = (LONELY,), "oak", ("complete",)
+    _has_worked = False
+
+    def fails(self, id, failures):
+        if not self._has_worked and self.world.seed % 2:
+            self.do("pool_drain", {"pool": self.host})
+        self._has_worked = True
+        return False
+
+    def _pull(self, queue):
+        if not self._has_worked and not self.world.is_ending:
+            super()._pull(queue)
+
+
+class Elm(Ash):
+    """Complains if its pulls have stayed empty beside a new job that shares its key with no other job."""
+
+    queues, host, ops = (LONELY,), "elm", ("complete",)
+
+    def __init__(self, world, name):
+        super().__init__(world, name)
+        self._denied = Counter()
+
+    def _pull(self, queue):
+        ledger, denied = self.world.ledger, self._denied.copy()
+        sent = ledger.sent(queue)
+
+        def note(request):
+            if request.error is None and request.body["lease"] is None:
+                self._denied.update(sent.keys())
+            known = len(ledger.deliveries)
+            self._delivered(queue, request)
+            for it in ledger.deliveries[known:]:
+                is_alone = LONELY_KEYS.count(it.headers["penstock-key"]) == 1
+                if is_alone and it.attempt == 1 and denied[it.offset] > DENIED_MAX:
+                    raise Broken("hosts", f"{it} was denied to {denied[it.offset]} pulls, although its key was free")
+
+        self.ask("pull", {"queue": queue, "messages": 3, "wait_ms": 500, "lease_ms": 5_000}, note)
+
+
 class Caretaker(Asker):
     """Drains and resumes hosts at random. In the end, it resumes the good hosts."""
 
@@ -79,7 +143,7 @@ class Caretaker(Asker):
 
 
 def judge(ledger):
-    for name in QUEUES:
+    for name in OPTIONS:
         yield from one_at_a_time(ledger, name)
         yield from none_lost(ledger, name)
     hosts, drained = {}, set()
@@ -94,21 +158,23 @@ def judge(ledger):
                 drained = drained | pairs if command.is_drained else drained - pairs
             case Pull() if (command.queue, hosts.get(entry.session)) in drained:
                 yield f"entry {entry.index} leases jobs of {command.queue} to the drained host {hosts[entry.session]}"
-    order, given = {}, ledger.given(KEYED)
-    for asked in sorted(ledger.done("complete", queue=KEYED), key=lambda it: it.index):
+    for name in KEYED, LONELY:
+        yield from _check_order(ledger, name)
+
+
+def _check_order(ledger, name):
+    order, given = {}, ledger.given(name)
+    for asked in sorted(ledger.done("complete", queue=name), key=lambda it: it.index):
         for offset in asked.offsets:
             key = given[offset][0].headers["penstock-key"]
             if order.get(key, -1) > offset:
-                yield f"{KEYED}/{offset} was completed after {KEYED}/{order[key]}, which has the same key"
+                yield f"{name}/{offset} was completed after {name}/{order[key]}, which has the same key"
             order[key] = offset
 
 
 HOSTS_OF_POOLS = Feature(
     "hosts",
-    tuple(
-        queue(name, max_failures=None, **options)
-        for name, options in zip(QUEUES, ({}, {"fair_by": "tenant"}, {"ordered_by": "key"}), strict=True)
-    ),
-    (Student, Ash, Birch, Rotten, Caretaker),
+    tuple(queue(name, max_failures=None, **options) for name, options in OPTIONS.items()),
+    (Student, Ash, Birch, Rotten, Caretaker, Hermit, Oak, Elm),
     judge,
 )

@@ -1,4 +1,4 @@
-"""The warnings of `penstock health --all` about pools that still work, but need attention."""
+"""The warnings of `penstock health --all` about things that still work, but need attention."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from itertools import combinations
 from typing import TYPE_CHECKING, Final
 
 from ...common.errors import InvalidArgument, NotFound
-from ...common.units import moment_text
+from ...common.units import age_text, moment_text
 from ...protocol.headers import pool_option
 
 if TYPE_CHECKING:
@@ -20,12 +20,34 @@ SOON_MS: Final = 14 * 86_400_000
 
 
 def find_warnings(client: Client) -> Iterator[str]:
-    from ...alloc.script import job_name  # Imported late to keep startup fast.
-    from ...client.connection.operations import pool_offers
+    """Yield all warnings. Unlike problems, they do not change the result of the health check."""
+    from ...client.connection.operations import pool_offers  # Imported late to keep startup fast.
 
     offers = client._run(pool_offers())
+    for check in (_check_code, _check_tokens, _check_waits):
+        yield from check(client, offers)
+
+
+def _check_code(client: Client, offers: Sequence[PoolOffer]) -> Iterator[str]:
     for queue in sorted({queue for it in offers for queue, _ in it.runs}):
         yield from _compare_code(client, queue, offers)
+
+
+def _check_waits(client: Client, offers: Sequence[PoolOffer]) -> Iterator[str]:
+    for it in offers:
+        for queue, offset, hosts, left_ms in it.waits:
+            job, command = f"the job {queue}/{offset}", f"job explain {queue}/{offset}"
+            if offset is None:  # The user may not read all jobs of this queue.
+                job, command = f"a job of {queue}", "pool list"
+            yield (
+                f"{job} has failed on {it.info.host}, and its last attempt waits up to {age_text(left_ms / 1000)} "
+                f"for a free rank on {' or '.join(hosts)} (penstock {command})"
+            )
+
+
+def _check_tokens(client: Client, offers: Sequence[PoolOffer]) -> Iterator[str]:
+    from ...alloc.script import job_name
+
     for it in offers:
         # The token of an allocation lasts as long as the allocation, and is not meant to be renewed.
         is_allocated = it.token and it.token[0] == job_name(it.info.name.rpartition("/")[2]) and "/" in it.info.name
