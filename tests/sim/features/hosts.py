@@ -69,13 +69,22 @@ class Rotten(Ash):
 
 
 class Hermit(Sender):
-    """Sends one job for each letter of LONELY_KEYS, spread over the storm. A job fails once, except on `Oak`."""
+    """Sends one job for each letter of LONELY_KEYS, most after the storm. A job fails once, except on `Oak`."""
 
-    def send(self):
-        sent = sum(it.op == "append" and it.queue == LONELY for it in self.world.ledger.asked)
-        if sent < min(len(LONELY_KEYS), self.world.now_ms // 1_500):
+    @property
+    def is_ready(self):
+        return not self.is_alive or self._count_sent() == len(LONELY_KEYS)
+
+    def _count_sent(self):
+        return sum(it.op == "append" and it.queue == LONELY for it in self.world.ledger.asked)
+
+    def act(self, now_ms):
+        sent = self._count_sent()
+        if now_ms >= self.due_ms and not self.under_way and sent < (len(LONELY_KEYS) if self.world.is_ending else 4):
             headers = [{"penstock-key": LONELY_KEYS[sent], "penstock-task": "fit"}]
             self.publish([f"{id}|1" for id in self.fresh_ids(1)], headers=headers, queue=LONELY)
+            self.due_ms = now_ms + 500
+        return now_ms + 500
 
 
 class Oak(Ash):
@@ -91,7 +100,7 @@ class Oak(Ash):
         return False
 
     def _pull(self, queue):
-        if not self._has_worked and not self.world.is_ending:
+        if not self._has_worked:
             super()._pull(queue)
 
 
@@ -118,7 +127,7 @@ class Elm(Ash):
                 if is_alone and it.attempt == 1 and denied[it.offset] > DENIED_MAX:
                     raise Broken("hosts", f"{it} was denied to {denied[it.offset]} pulls, although its key was free")
 
-        self.ask("pull", {"queue": queue, "messages": 3, "wait_ms": 500, "lease_ms": 5_000}, note)
+        self.ask("pull", {"queue": queue, "messages": 3, "wait_ms": 200, "lease_ms": 5_000}, note)
 
 
 class Caretaker(Asker):
