@@ -15,6 +15,7 @@ from .in_flight import Group
 
 UNPAID_MAX: Final = 10
 TIME_SHARE: Final = 0.1
+COST_MIN_S: Final = 0.5  # A spare process takes over at once, but the start of the next spare slows the other ranks.
 
 
 @dataclass(slots=True)
@@ -60,5 +61,5 @@ class Renewals:
         account = self._by_rank.pop(rank).account
         idle_s = max(0.0, assigned_s - replacement.drained_s)
         cost_s = min(now_s - replacement.began_s - idle_s, now_s - account.counted_s)
-        account.repaid_s.append(max(now_s, account.repaid_s[-1]) + cost_s / TIME_SHARE)
+        account.repaid_s.append(max(now_s, account.repaid_s[-1]) + max(cost_s, COST_MIN_S) / TIME_SHARE)
         account.counted_s = now_s

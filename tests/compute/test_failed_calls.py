@@ -1,0 +1,137 @@
+"""The rules that follow a failed call, without processes."""
+
+from math import log2
+
+import pytest
+from dispatcher_stage import ERROR
+
+from penstock.client.types.job_errors import reason_of
+from penstock.compute.dispatch.chunks import ChunkScheduler
+from penstock.compute.dispatch.in_flight import Group
+from penstock.compute.dispatch.placement import Shape
+from penstock.compute.dispatch.renewals import Renewals
+from penstock.compute.dispatch.search_turns import ANSWER_MS, TURN_MS, Standing
+from penstock.compute.dispatch.verdicts import How, Sizing, Verdict, decide
+from penstock.compute.protocol.frames import Fault
+from penstock.compute.rank.recent_failures import RecentFailures
+from penstock.compute.tasks.job_metadata import JobMetadata
+from penstock.protocol.limits import REASON_KEPT_MAX
+from penstock.protocol.refusal_texts import SHARED_CALL
+
+FAILED = Fault(0, ERROR)
+LATER, SHORT_LIST = FAILED._replace(interrupted=True), FAILED._replace(has_returned=True)
+BASIC, GROWN, NEW = Sizing(), Sizing(is_grown=True), Sizing(is_grown=True, is_proven=False)
+
+
+@pytest.mark.parametrize(
+    ("how", "jobs", "faults", "sizing", "verdict"),
+    [
+        (How.RETURNED, 8, [FAILED], NEW, Verdict.ACCEPT),
+        (How.RETURNED, 8, [FAILED] * 8, GROWN, Verdict.ACCEPT),
+        (How.RETURNED, 8, [FAILED] * 8, NEW, Verdict.SHRINK),
+        (How.RETURNED, 8, [LATER] * 8, NEW, Verdict.ACCEPT),
+        (How.RETURNED, 8, [FAILED._replace(is_cancelled=True)] * 8, NEW, Verdict.ACCEPT),
+        (How.RAISED, 8, [SHORT_LIST], BASIC, Verdict.FAIL),
+        (How.RAISED, 8, [SHORT_LIST], GROWN, Verdict.STOP_GROWING),
+        (How.RAISED, 8, [LATER], NEW, Verdict.FAIL),
+        (How.RAISED, 8, [FAILED], BASIC, Verdict.HALVE),
+        (How.RAISED, 1, [FAILED], BASIC, Verdict.FAIL),
+        (How.CRASHED, 1, [FAILED], BASIC, Verdict.FAIL),
+        (How.CRASHED, 8, [FAILED], Sizing(single_s=0.01), Verdict.RUN_SINGLY),
+        (How.CRASHED, 8, [FAILED], Sizing(single_s=1.0), Verdict.HALVE),
+        (How.CRASHED, 8, [FAILED], Sizing(is_on_mpi=True), Verdict.HALVE),
+        (How.SUSPECTED, 1, [], BASIC, Verdict.HALVE),
+        (How.STOPPED, 8, [], NEW, Verdict.REPEAT),
+    ],
+)
+def test_the_verdicts_follow_the_table_of_the_manual(how, jobs, faults, sizing, verdict):
+    assert decide(how, jobs, faults, 1.0, sizing) is verdict
+
+
+def start_search(count):
+    """Return a scheduler with one rank, whose call with all jobs of batch 1 has failed."""
+    scheduler = ChunkScheduler(1)
+    scheduler.add(1, "bulk", count, count, 0, Shape(batch_max=4096))
+    call = scheduler._start(scheduler.list_waiting()[0], count, (0,), 0)
+    scheduler.requeue_halves([(call.chunk, 0, count)])
+    return scheduler
+
+
+@pytest.mark.parametrize("bad", [{0}, {100}, {255}, {7, 8, 200}, range(128), range(256), range(0, 256, 3)], ids=str)
+def test_a_search_needs_few_calls_for_few_bad_jobs_and_about_one_for_each_of_many(bad):
+    scheduler, found, calls = start_search(256), [], 0
+    while assigned := scheduler.assign(0):
+        (call,), calls = assigned, calls + 1
+        inside = [job for job in range(call.first, call.first + call.size) if job in bad]
+        if inside and call.size > 1:
+            scheduler.requeue_halves([(call.chunk, call.first, call.size)])
+        else:
+            found += inside
+            scheduler.batches.note_end(call.chunk, call.size, bool(inside))
+            scheduler.ended(call.chunk, call.size, call.size)
+    assert found == sorted(bad)
+    assert calls <= len(bad) * (2 * log2(256) + 2)
+    assert calls <= (256 + log2(256) if len(bad) == 256 else 1.5 * 256)
+
+
+@pytest.mark.parametrize(
+    ("order", "is_fair", "first", "is_next"),
+    [
+        pytest.param((0, 0), False, 2, False, id="a queue that has used less"),
+        pytest.param((1, -9), False, 2, False, id="a higher priority"),
+        pytest.param((1, 0), True, 2, True, id="a fair queue"),
+        pytest.param((1, 0), False, 1, True, id="an equal job"),
+        pytest.param((2, -9), False, 1, True, id="a queue that has used more"),
+    ],
+)
+def test_a_search_gives_way_only_to_jobs_that_outrank_it(order, is_fair, first, is_next):
+    scheduler = start_search(8)
+    scheduler.add(2, "other", 1, 1, TURN_MS)
+    assert (scheduler.assign(TURN_MS), scheduler.turns.is_due) == ([], True)
+    scheduler.turns.pause(lambda jobs: Standing(order if jobs.batch == 2 else (1, 0), is_fair), TURN_MS)
+    assert scheduler.turns.is_next == is_next
+    assert not scheduler.turns.resume_if_due(TURN_MS)
+    assert scheduler.turns.resume_if_due(TURN_MS + ANSWER_MS)
+    assert [call.batch for call in scheduler.assign(TURN_MS + ANSWER_MS)] == [first]
+
+
+def test_a_closing_worker_hands_back_the_jobs_that_have_not_begun_and_gets_no_more():
+    scheduler = ChunkScheduler(1, {"fetch": 10})
+    scheduler.add(1, "fetch", 4, 4, 0)
+    scheduler.add(2, "fetch", 2, 2, 0)
+    call, _ = scheduler.assign(0)
+    scheduler.cut_rank(0, call.chunk, 1)
+    assert (scheduler.assign(0), scheduler.room("fetch", 0)) == ([], 0)
+    scheduler.ended(call.chunk, 1, 0.1)
+    assert [each[2:5] for each in scheduler.assign(0)] == [(1, 1, 3), (2, 0, 2)]
+
+
+def test_a_process_may_be_broken_until_a_later_call_of_the_same_task_succeeds():
+    failures, job = RecentFailures(), JobMetadata("q", 1, 1)
+    failures.note("model", job._replace(offset=3), [LATER], 0)
+    for _ in range(2):
+        failures.note("model", job, [FAILED], failures.count)
+    assert not failures.may_harm("model", "q", 1), "a job's own failures do not count"
+    failures.note("mail", None, [b""], failures.count)
+    failures.note("model", None, [b""], 0)  # This call began before the failures.
+    assert failures.may_harm("model", "q", 2)
+    failures.note("model", None, [FAILED, b""], failures.count)
+    assert not failures.may_harm("model", "q", 2)
+
+
+def test_after_ten_replacements_they_take_a_tenth_of_the_time():
+    renewals, group, began = Renewals(), Group("q", "model", []), []
+    assert not renewals.allows(group, 0)
+    renewals.note_success(group)
+    for minute in range(1000):
+        if renewals.allows(group, 60 * minute):
+            renewals.begin(group, 0, 60 * minute)
+            renewals.note_call(0, 60 * minute, 60 * minute + 60)
+            began.append(minute)
+    assert began == [*range(10), *range(11, 1000, 10)]
+
+
+def test_the_reason_of_a_long_error_still_says_that_its_call_was_shared():
+    reason = reason_of({"type": "ValueError", "message": "é\udcff" * 9_000 + SHARED_CALL})
+    assert reason.endswith(SHARED_CALL)
+    assert len(reason) == REASON_KEPT_MAX
