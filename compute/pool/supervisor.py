@@ -260,7 +260,8 @@ class Supervisor:
         if idle_s is None or now_s - self._idle_since_s < idle_s:
             return False
         # The broker must first have said that it has no job, unless the pool cannot ask.
-        if self._dispatcher.empty_s > self._idle_since_s or self._source.outage or self._dispatcher.is_waiting:
+        is_late = now_s - self._idle_since_s >= idle_s + LAST_CONFIRM_S
+        if self._dispatcher.empty_s > self._idle_since_s or is_late or self._dispatcher.is_waiting:
             return True
         self._source.interrupt()
         return False

@@ -3,7 +3,7 @@
 from math import log2
 
 import pytest
-from dispatcher_stage import ERROR
+from dispatcher_stage import ERROR, Stage
 
 from penstock.client.types.job_errors import reason_of
 from penstock.compute.dispatch.chunks import ChunkScheduler
@@ -12,7 +12,7 @@ from penstock.compute.dispatch.placement import Shape
 from penstock.compute.dispatch.renewals import Renewals
 from penstock.compute.dispatch.search_turns import ANSWER_MS, TURN_MS, Standing
 from penstock.compute.dispatch.verdicts import How, Sizing, Verdict, decide
-from penstock.compute.protocol.frames import Fault
+from penstock.compute.protocol.frames import Fault, Kind, pack
 from penstock.compute.rank.recent_failures import RecentFailures
 from penstock.compute.tasks.job_metadata import JobMetadata
 from penstock.protocol.limits import REASON_KEPT_MAX
@@ -135,3 +135,14 @@ def test_the_reason_of_a_long_error_still_says_that_its_call_was_shared():
     reason = reason_of({"type": "ValueError", "message": "é\udcff" * 9_000 + SHARED_CALL})
     assert reason.endswith(SHARED_CALL)
     assert len(reason) == REASON_KEPT_MAX
+
+
+def test_a_stopping_pool_does_not_keep_the_jobs_of_a_failed_call_until_its_other_calls_end(tmp_path):
+    stage = Stage(tmp_path, 2)
+    stage.dispatcher.drain()
+    stage.source.released.clear()
+    call = stage.chunk(0)
+    stage.dispatcher.handle(call._replace(kind=Kind.RAISED, payload=pack(FAILED)))
+    stage.turn()
+    assert sorted(stage.source.released) == [0, 1, 2]
+    assert stage.dispatcher.running
