@@ -106,7 +106,7 @@ class CallEnds:
         now_s, work_s = time.monotonic(), seconds * len(chunk.ranks)
         self._jobs.shares.add(self._in_flight.group(chunk.batch).queue, count, work_s, now_s)
         self._jobs.ahead.ended(work_s / count)
-        self._jobs.renewals.note_call(chunk.ranks[0], self._scheduler.began_ms(chunk.chunk) / 1000, now_s)
+        self._jobs.renewals.note_call(chunk.ranks[0], self._scheduler.began_ms(chunk.chunk) / 1000, seconds, now_s)
 
     def _find_sizer(self, end: CallEnd) -> BatchSizer | None:
         """Return the sizer of a batch task, unless the report is not about one call of a size that it could choose."""

@@ -7,14 +7,20 @@ pool, and each replacement has to be repaid by time. This module has no clock.
 
 from __future__ import annotations
 
+import logging
+import math
 from collections import deque
 from dataclasses import dataclass, field
 from typing import Final
 
 from .in_flight import Group
+from .leasing import QueueShares
+
+log = logging.getLogger("penstock")
 
 UNPAID_MAX: Final = 10
 TIME_SHARE: Final = 0.1
+WARN_S: Final = 60.0
 COST_MIN_S: Final = 0.5  # A spare process takes over at once, but the start of the next spare slows the other ranks.
 
 
@@ -22,10 +28,12 @@ COST_MIN_S: Final = 0.5  # A spare process takes over at once, but the start of 
 class _Account:
     repaid_s: deque[float] = field(default_factory=lambda: deque([0.0] * UNPAID_MAX, maxlen=UNPAID_MAX))
     counted_s: float = 0.0  # The end of the latest replacement. Time in which replacements overlap counts once.
+    warned_s: float = -math.inf
 
 
 @dataclass(slots=True)
 class _Replacement:
+    queue: str
     account: _Account
     began_s: float
     drained_s: float  # When the last call of the old process ended.
@@ -34,7 +42,8 @@ class _Replacement:
 class Renewals:
     """Keeps an account for each task that has succeeded, with the times at which its latest replacements are repaid."""
 
-    def __init__(self) -> None:
+    def __init__(self, shares: QueueShares) -> None:
+        self._shares = shares
         self._accounts: dict[tuple[str, str], _Account] = {}
         self._by_rank: dict[int, _Replacement] = {}
 
@@ -43,16 +52,30 @@ class Renewals:
             self._accounts[group.queue, group.task] = _Account()
 
     def allows(self, group: Group, now_s: float) -> bool:
-        """Return whether the last retries among these jobs may have their process replaced."""
-        account = self._accounts.get((group.queue, group.task))
-        return account is not None and account.repaid_s[0] <= now_s
+        """Return whether the last retries among these jobs may have their process replaced. Warn at the limit."""
+        if (account := self._accounts.get((group.queue, group.task))) is None:
+            return False
+        left_s = account.repaid_s[0] - now_s
+        if left_s > 0 and now_s >= account.warned_s + WARN_S:
+            account.warned_s = now_s
+            log.warning(
+                "failures of the task %s have cost too many new processes, so last attempts get none for %d s: if an "
+                "input breaks a process meanwhile, good jobs can die, and `penstock job retry %s` runs them again",
+                group.task,
+                math.ceil(left_s),
+                group.queue,
+            )
+        return left_s <= 0
 
     def begin(self, group: Group, rank: int, now_s: float) -> None:
         """Start timing the replacement of a rank's process."""
-        self._by_rank[rank] = _Replacement(self._accounts[group.queue, group.task], now_s, now_s)
+        self._by_rank[rank] = _Replacement(group.queue, self._accounts[group.queue, group.task], now_s, now_s)
 
-    def note_call(self, rank: int, assigned_s: float, now_s: float) -> None:
-        """Note the end of a call. The first call of a new process belongs to its cost, since it may load a model."""
+    def note_call(self, rank: int, assigned_s: float, run_s: float, now_s: float) -> None:
+        """Note the end of a call. The first call of a new process belongs to its cost, since it may load a model.
+
+        The time for which that call has waited is charged to the queue that has caused the replacement.
+        """
         if (replacement := self._by_rank.get(rank)) is None:
             return
         if assigned_s < replacement.began_s:
@@ -63,3 +86,4 @@ class Renewals:
         cost_s = min(now_s - replacement.began_s - idle_s, now_s - account.counted_s)
         account.repaid_s.append(max(now_s, account.repaid_s[-1]) + max(cost_s, COST_MIN_S) / TIME_SHARE)
         account.counted_s = now_s
+        self._shares.add(replacement.queue, 1, max(0.0, now_s - assigned_s - run_s), now_s)

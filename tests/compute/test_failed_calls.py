@@ -8,6 +8,7 @@ from dispatcher_stage import ERROR, Stage
 from penstock.client.types.job_errors import reason_of
 from penstock.compute.dispatch.chunks import ChunkScheduler
 from penstock.compute.dispatch.in_flight import Group
+from penstock.compute.dispatch.leasing import QueueShares
 from penstock.compute.dispatch.placement import Shape
 from penstock.compute.dispatch.renewals import Renewals
 from penstock.compute.dispatch.search_turns import ANSWER_MS, TURN_MS, Standing
@@ -119,16 +120,20 @@ def test_a_process_may_be_broken_until_a_later_call_of_the_same_task_succeeds():
     assert not failures.may_harm("model", "q", 2)
 
 
-def test_after_ten_replacements_they_take_a_tenth_of_the_time():
-    renewals, group, began = Renewals(), Group("q", "model", []), []
+def test_after_ten_replacements_they_take_a_tenth_of_the_time(caplog):
+    shares = QueueShares({"q": 1, "mail": 1})
+    shares.add("mail", 1, 1.0, 0)
+    renewals, group, began = Renewals(shares), Group("q", "model", []), []
     assert not renewals.allows(group, 0)
     renewals.note_success(group)
     for minute in range(1000):
         if renewals.allows(group, 60 * minute):
             renewals.begin(group, 0, 60 * minute)
-            renewals.note_call(0, 60 * minute, 60 * minute + 60)
+            renewals.note_call(0, 60 * minute, 0.0, 60 * minute + 60)
             began.append(minute)
     assert began == [*range(10), *range(11, 1000, 10)]
+    assert "good jobs can die" in caplog.text
+    assert shares.order({}) == ["mail", "q"]
 
 
 def test_the_reason_of_a_long_error_still_says_that_its_call_was_shared():
