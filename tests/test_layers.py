@@ -13,8 +13,8 @@ from kit.project import DIRECTORIES, PYPROJECT, ROOT
 BASE = {"protocol", "common"}
 # These directories of tests/ test the whole system, or have no counterpart in the package.
 OWN_TEST_DIRECTORIES = {
-    "benchmarks", "entry_points", "faults", "fuzz", "hpc", "kit", "manual", "powercut", "release", "released", "sim",
-    "systems", "upgrade",
+    "benchmarks", "entry_points", "faults", "fuzz", "hpc", "kit", "laws", "manual", "powercut", "release", "released",
+    "sim", "systems", "upgrade",
 }  # fmt: skip
 # The names come from the modules themselves, because `sys.modules` also has the old paths of some of them.
 LOADED = 'sorted({it.__name__[9:] for name, it in [*sys.modules.items()] if name.startswith("penstock.")})'
