@@ -13,7 +13,7 @@ from pathlib import Path
 import psutil
 import pytest
 from kit.waiting import wait_until
-from upgrade.old_release import FIFTH, FOURTH, LAST, THIRD, unpack_release
+from upgrade.old_release import FIFTH, FOURTH, LAST, SIXTH, THIRD, unpack_release
 
 from penstock.broker.offline.export import read_all
 from penstock.cli.local.private_daemon import PrivateDaemon
@@ -416,9 +416,9 @@ with penstock.Executor(queue=QUEUE, pickled_results=True) as executor:
 """
 
 
-@pytest.mark.long_except("0.6.0-client")
+@pytest.mark.long_except(f"{LAST}-client")
 @pytest.mark.parametrize("old", ["client", "pool", "daemon"])
-@pytest.mark.parametrize("version", [THIRD, FOURTH, FIFTH, LAST])
+@pytest.mark.parametrize("version", [THIRD, FOURTH, FIFTH, SIXTH, LAST])
 def test_programs_work_if_one_side_is_of_an_earlier_release(desk, version, old):
     release = unpack_release(desk.directory / "release", version)
     desk.write(

@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from upgrade.old_release import FIFTH, FOURTH, LAST, PREVIEW, RELEASES, THIRD, OldRelease, unpack_release
+from upgrade.old_release import FIFTH, FOURTH, LAST, PREVIEW, RELEASES, SIXTH, THIRD, OldRelease, unpack_release
 
 from penstock.cli.local.private_daemon import PrivateDaemon
 
@@ -39,8 +39,8 @@ def test_a_client_that_knows_no_tuples_reads_lists_if_its_pool_is_told(tmp_path:
         play(daemon, unpack_release(tmp_path, PREVIEW), "reads_tuples.py")
 
 
-@pytest.mark.long_except("0.6.0")
-@pytest.mark.parametrize("version", [THIRD, FOURTH, FIFTH, LAST])
+@pytest.mark.long_except(LAST)
+@pytest.mark.parametrize("version", [THIRD, FOURTH, FIFTH, SIXTH, LAST])
 def test_this_client_works_with_a_daemon_of_an_earlier_release(version: str, tmp_path: Path) -> None:
     daemon = PrivateDaemon()
     daemon.program = unpack_release(tmp_path, version).program
