@@ -1,6 +1,6 @@
 """Decides whether a last retry may ask for a new process. The process decides whether one is needed.
 
-One input can break a process, so that all its later calls fail (`rank/recent_failures.py`). But a new process may take
+One input can break a process, so that all its later calls fail (see `RecentFailures`). But a new process may take
 minutes to load a model, and is useless if the jobs themselves are at fault. So the task must have succeeded in this
 pool, and each replacement has to be repaid by time. This module has no clock.
 """

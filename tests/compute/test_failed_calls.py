@@ -14,7 +14,7 @@ from penstock.compute.dispatch.renewals import Renewals
 from penstock.compute.dispatch.search_turns import ANSWER_MS, TURN_MS, Standing
 from penstock.compute.dispatch.verdicts import How, Sizing, Verdict, decide
 from penstock.compute.protocol.frames import Fault, Kind, pack
-from penstock.compute.rank.recent_failures import RecentFailures
+from penstock.compute.rank.calling import RecentFailures
 from penstock.compute.tasks.job_metadata import JobMetadata
 from penstock.protocol.limits import REASON_KEPT_MAX
 from penstock.protocol.refusal_texts import SHARED_CALL
