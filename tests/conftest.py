@@ -39,6 +39,7 @@ MAY_SKIP = {
         "the mpi4py of Debian works only with the Python of Debian"
     ),
     "test_a_daemon_listens_on_ipv6": "not every machine has IPv6",
+    "test_an_attempt_can_call_another_interpreter": "InterpreterPoolExecutor needs Python 3.14",
     "test_a_group_works_through_a_year": NO_HISTORY,
     "test_a_cluster_is_upgraded_node_by_node_under_load": NO_HISTORY,
     "test_new_commands_and_fields_are_known_to_need_a_new_protocol": NO_HISTORY,
