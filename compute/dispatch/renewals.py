@@ -68,8 +68,12 @@ class Renewals:
         return left_s <= 0
 
     def begin(self, group: Group, rank: int, now_s: float) -> None:
-        """Start timing the replacement of a rank's process."""
-        self._by_rank[rank] = _Replacement(group.queue, self._accounts[group.queue, group.task], now_s, now_s)
+        """Start timing the replacement of a rank's process. It counts at once, with the least possible cost."""
+        if earlier := self._by_rank.get(rank):  # A process may ask before it has reported its first call.
+            self.note_call(rank, earlier.drained_s, 0.0, now_s)
+        account = self._accounts[group.queue, group.task]
+        account.repaid_s.append(max(now_s, account.repaid_s[-1]) + COST_MIN_S / TIME_SHARE)
+        self._by_rank[rank] = _Replacement(group.queue, account, now_s, now_s)
 
     def note_call(self, rank: int, assigned_s: float, run_s: float, now_s: float) -> None:
         """Note the end of a call. The first call of a new process belongs to its cost, since it may load a model.
@@ -84,6 +88,6 @@ class Renewals:
         account = self._by_rank.pop(rank).account
         idle_s = max(0.0, assigned_s - replacement.drained_s)
         cost_s = min(now_s - replacement.began_s - idle_s, now_s - account.counted_s)
-        account.repaid_s.append(max(now_s, account.repaid_s[-1]) + max(cost_s, COST_MIN_S) / TIME_SHARE)
+        account.repaid_s[-1] += max(0.0, cost_s - COST_MIN_S) / TIME_SHARE
         account.counted_s = now_s
         self._shares.add(replacement.queue, 1, max(0.0, now_s - assigned_s - run_s), now_s)

@@ -131,9 +131,20 @@ def test_after_ten_replacements_they_take_a_tenth_of_the_time(caplog):
             renewals.begin(group, 0, 60 * minute)
             renewals.note_call(0, 60 * minute, 0.0, 60 * minute + 60)
             began.append(minute)
-    assert began == [*range(10), *range(11, 1000, 10)]
+    assert began == [*range(10), *range(10, 1000, 10)]
     assert "good jobs can die" in caplog.text
     assert shares.order({}) == ["mail", "q"]
+
+
+@pytest.mark.parametrize("ranks", [1, 64])
+def test_replacements_count_before_their_processes_have_reported_a_call(ranks):
+    renewals, group, began = Renewals(QueueShares({"q": 1.0})), Group("q", "model", []), 0
+    renewals.note_success(group)
+    for tick in range(40):
+        if renewals.allows(group, tick / 10):
+            renewals.begin(group, tick % ranks, tick / 10)
+            began += 1
+    assert began == 10
 
 
 def test_the_reason_of_a_long_error_still_says_that_its_call_was_shared():
