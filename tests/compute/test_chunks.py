@@ -107,6 +107,20 @@ def test_an_aged_wide_job_holds_ranks_free_until_it_fits() -> None:
     assert (wide.batch, wide.ranks) == (2, (0, 1))
 
 
+@pytest.mark.parametrize("kind", WIDE)
+def test_a_stream_of_wide_jobs_overtakes_a_plain_job_only_until_it_has_aged(kind) -> None:
+    scheduler = ChunkScheduler(2)
+    scheduler.add(0, "mail", 1, 1, 0)
+    for now_ms in range(100, 10 * AGEING_MS, 100):
+        scheduler.add(now_ms, kind, 1, 1, now_ms, WIDE[kind])
+        scheduler.put_ahead(lambda span: False, now_ms)
+        (started,) = scheduler.assign(now_ms)
+        if started.batch == 0:
+            break
+        scheduler.ended(started.chunk, 1, 0.1)
+    assert now_ms == AGEING_MS
+
+
 def test_ranks_that_are_held_run_jobs_that_end_before_the_wide_one_can_start() -> None:
     scheduler = ChunkScheduler(2)
     for task, seconds in (("long", 10.0), ("short", 4.0)):

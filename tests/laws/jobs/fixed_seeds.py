@@ -2,7 +2,7 @@
 
 from .plan import CHOICES, Plan
 
-SEEDS = (1, 5, 15, 29, 39, 79, 115, 180, 191, 294, 388, 393, 447, 609, 660, 1047)
+SEEDS = (1, 5, 15, 29, 39, 79, 115, 180, 191, 294, 388, 393, 447, 609, 660, 1047, 861104186)
 
 WANTED = [
     *({part: choice} for part, choices in CHOICES.items() for choice in choices),
@@ -13,6 +13,7 @@ WANTED = [
     {"trouble": "passing", "hosts": 2},
     {"trouble": "raise", "retry_delay": 0.3, "max_failures": 3},
     {"spread": "all", "sharing": "queue"},
+    {"kind": "collective", "trouble": "none", "sharing": "queue"},
     {"pools": 2, "hosts": 1},
 ]
 
