@@ -87,8 +87,8 @@ class SimulatedSocket:
     def close(self, is_noticed: bool = True) -> None:
         if self.stands:
             self.stands = False
-            self.replies.clear()
             (self._network.disconnect if is_noticed else self._network.fall_silent)(self)
+            self.replies.clear()
 
 
 class Calls:

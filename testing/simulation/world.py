@@ -148,6 +148,8 @@ class World:
         for process in self.processes:
             if process.is_busy(self.changed_ms, ignores_rounds):
                 return f"{process.name} is not done"
+        if self.network.in_flight:
+            return "a request is not answered"
         node = self.network.primary
         state = None if node is None else node.context.state
         for name in sorted(self._pulled):

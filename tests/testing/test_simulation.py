@@ -97,6 +97,39 @@ def test_the_obvious_service_loses_nothing(tmp_path):
     simulate(write(tmp_path, RELAY), seeds=SURVIVED)
 
 
+def test_several_requests_are_in_flight_together(tmp_path: Path) -> None:
+    text = """
+@process
+def sends():
+    with penstock.connect() as client, client.producer("x", batch_max=1) as producer:
+        client.create_queue("x")
+        began_ns = time.monotonic_ns()
+        receipts = [producer.send(b"") for _ in range(3)]
+        assert not any(receipt.done for receipt in receipts)
+        assert [receipt.wait() for receipt in receipts] == [0, 1, 2]
+        assert time.monotonic_ns() - began_ns == 1_000_000
+"""
+    simulate(write(tmp_path, text), seed="0:")
+
+
+def test_a_run_does_not_end_while_a_request_is_in_flight(tmp_path: Path) -> None:
+    text = """
+@process
+def wakes_late():
+    with penstock.connect() as client:
+        time.sleep(100)
+        client.list_queues()
+        raise ValueError("has its answer")
+"""
+    with pytest.raises(SimulationFailed, match="has its answer"):
+        simulate(write(tmp_path, text), seed="0:")
+
+
+@pytest.mark.parametrize("seed", [7, "7:", "7:delay,relay@17=kill_worker", "7:relay@99999=lose_reply"])
+def test_a_recorded_seed_is_accepted_even_if_its_fault_is_never_reached(tmp_path: Path, seed: int | str) -> None:
+    simulate(write(tmp_path, RELAY), seed=seed)
+
+
 def write(folder: Path, text: str) -> Path:
     file = folder / "shop.py"
     file.write_text(SHOP.format(text))
