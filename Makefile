@@ -135,8 +135,12 @@ sim: $(READY) ## Simulate nodes and clients under faults, for SEEDS seeds from F
 
 # Without FIRST_SEED, each run plays new seeds. A failure prints a command that repeats it.
 laws: SEEDS = 200
-laws: $(READY) ## Check the laws for jobs with generated programs on real pools, for SEEDS seeds from FIRST_SEED on.
-	PYTHONPATH=tests $(BIN)/python -P -m laws.command --seeds $(SEEDS) $(if $(FIRST_SEED),--first-seed $(FIRST_SEED))
+laws: SUBJECT = services jobs
+laws: $(READY) ## Check the laws of each SUBJECT with generated programs, for SEEDS seeds from FIRST_SEED on.
+	status=0; for subject in $(SUBJECT); do \
+		PYTHONPATH=tests $(BIN)/python -P -m laws.command --subject $$subject --seeds $(SEEDS) \
+			$(if $(FIRST_SEED),--first-seed $(FIRST_SEED)) || status=1; \
+	done; exit $$status
 
 drill-mutants: $(READY) ## Plant bugs in the broker, and check that the simulation finds each of them.
 	PYTHONPATH=tests $(BIN)/python -P -m sim.mutants

@@ -1,5 +1,5 @@
-"""Draws ordinary programs from seeds, runs them on real processes, and checks laws about what users can see.
+"""Draws ordinary programs from seeds, runs them, and checks laws about what users can see.
 
-Each subject, such as `jobs`, has a directory with its plans, its laws and its run. The subjects share the command
-(`command.py`) and the handling of processes (`stage.py`). A seed fixes the program, but not the timing.
+Each subject has a directory with its plans, its laws and its run, and `command.py` plays any of them. `jobs` runs on
+real processes (`stage.py`), where a seed does not fix the timing. `services` runs in the application simulator.
 """

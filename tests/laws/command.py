@@ -1,4 +1,4 @@
-"""Plays generated programs on real processes, and prints a command that repeats each failure."""
+"""Plays generated programs, and prints a command that repeats each failure."""
 
 # ruff: noqa: T201
 
@@ -10,19 +10,49 @@ import shlex
 import signal
 import sys
 import tempfile
+import threading
 import time
 import traceback
 from collections import Counter
-from concurrent.futures import ThreadPoolExecutor, as_completed
+from concurrent.futures import Executor, ProcessPoolExecutor, ThreadPoolExecutor, as_completed
 from contextlib import ExitStack
+from multiprocessing import get_context
 from pathlib import Path
 
 from .jobs import plan as job_plan
 from .jobs import run as job_run
+from .services import plan as service_plan
+from .services import run as service_run
 from .stage import HERE, Setup, Stage
 
-# A subject has `draw(seed, **changes)`, which returns a plan, and `play(plan, stage)`, which returns violations by law.
-SUBJECTS = {"jobs": (job_plan.draw, job_run.play)}
+interrupted = threading.Event()
+
+
+def play_jobs(plan, directory: Path, options: argparse.Namespace) -> dict[str, list[str]]:
+    setup = Setup(options.broker_python, options.pool_python, options.patience, options.bug, interrupted)
+    with Stage(directory, setup) as stage:
+        return job_run.play(plan, stage)
+
+
+def play_service(plan, directory: Path, options: argparse.Namespace) -> dict[str, list[str]]:
+    broken = service_run.play(plan, options.bug, directory / "story.log" if options.keep else None)
+    if options.reduce:
+        for law, found in broken.items():
+            found[0] += f"\n      reduced: --set base=manual {service_run.reduced(plan, law, options.bug)}"
+    return broken
+
+
+# A subject has a function that draws a plan, and one that plays it and returns the violations by law.
+SUBJECTS = {"jobs": (job_plan.draw, play_jobs), "services": (service_plan.draw, play_service)}
+
+
+def make_executor(options: argparse.Namespace) -> Executor:
+    """Return threads for jobs, which mostly wait, and processes for simulations, which patch their interpreter."""
+    cores = os.cpu_count() or 1
+    if options.subject == "jobs":
+        return ThreadPoolExecutor(options.parallel or 2 * cores)
+    ignore_ctrl_c = signal.signal, (signal.SIGINT, signal.SIG_IGN)
+    return ProcessPoolExecutor(options.parallel or cores, get_context("spawn"), *ignore_ctrl_c)
 
 
 def parse_change(text: str) -> tuple[str, object]:
@@ -42,7 +72,8 @@ def make_parser() -> argparse.ArgumentParser:
     add("--seed", type=int, nargs="+", help="play these seeds instead; name a seed twice to play it twice")
     add("--set", type=parse_change, nargs="+", action="extend", default=[], metavar="PART=VALUE", help="change plans")
     add("--keep", type=Path, metavar="DIRECTORY", help="keep each seed's plan, calls, outcomes and logs there")
-    add("--parallel", type=int, default=2 * (os.cpu_count() or 1), help="the number of seeds that play at a time")
+    add("--parallel", type=int, help="the number of seeds that play at a time")
+    add("--reduce", action="store_true", help="find the choices that make a service fail")
     add("--patience", type=float, default=Setup.patience_s, help="the seconds for which a rank may idle, at least")
     add("--broker-python", type=os.path.abspath, default=Setup.broker_python, help="the Python of another release")
     add("--pool-python", type=os.path.abspath, default=Setup.pool_python, help="the Python of another release")
@@ -60,7 +91,7 @@ def repeating_command(seed: int, options: argparse.Namespace) -> str:
     return f"PYTHONPATH={shlex.quote(os.path.relpath(HERE.parent))} {shlex.join(words)}"
 
 
-def play_and_describe(plan, setup: Setup, options: argparse.Namespace) -> tuple[list[str], str]:
+def play_and_describe(plan, options: argparse.Namespace) -> tuple[list[str], str]:
     """Play one plan, and return the names of the broken laws and a report. An exception counts as a failure."""
     (_, play), began = SUBJECTS[options.subject], time.monotonic()
     with ExitStack() as stack:
@@ -68,8 +99,7 @@ def play_and_describe(plan, setup: Setup, options: argparse.Namespace) -> tuple[
         parent.mkdir(parents=True, exist_ok=True)
         directory = Path(tempfile.mkdtemp(prefix=f"{plan.seed}-", dir=parent.resolve()))
         try:
-            with Stage(directory, setup) as stage:
-                broken = play(plan, stage)
+            broken = play(plan, directory, options)
         except Exception:
             broken = {"error": [traceback.format_exc()]}
     lines = [f"{plan.seed} {'FAILED' if broken else 'holds'} {time.monotonic() - began:.0f}s {plan}"]
@@ -84,19 +114,21 @@ def play_and_describe(plan, setup: Setup, options: argparse.Namespace) -> tuple[
 def main() -> int:
     parser = make_parser()
     options = parser.parse_args()
+    for name in ["reduce"] if options.subject == "jobs" else ["patience", "broker_python", "pool_python"]:
+        if getattr(options, name) != parser.get_default(name):
+            parser.error(f"--{name.replace('_', '-')} does not apply to {options.subject}")
     draw, _ = SUBJECTS[options.subject]
     seeds = options.seed or range(options.first_seed, options.first_seed + options.seeds)
     try:
         plans = [draw(seed, **dict(options.set)) for seed in seeds]
     except ValueError as error:
         parser.error(str(error))
-    setup = Setup(options.broker_python, options.pool_python, options.patience, options.bug)
     logging.disable(logging.WARNING)  # The clients would report each restart of a broker.
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.default_int_handler)
-    threads, failures, held = ThreadPoolExecutor(options.parallel), Counter(), 0
+    executor, failures, held = make_executor(options), Counter(), 0
     try:
-        for future in as_completed([threads.submit(play_and_describe, plan, setup, options) for plan in plans]):
+        for future in as_completed([executor.submit(play_and_describe, plan, options) for plan in plans]):
             broken, report = future.result()
             print(report, flush=True)
             failures.update(broken)
@@ -104,8 +136,8 @@ def main() -> int:
     except KeyboardInterrupt:
         print("The run was interrupted.")
     finally:
-        setup.interrupted.set()
-        threads.shutdown(cancel_futures=True)
+        interrupted.set()
+        executor.shutdown(cancel_futures=True)
     print(f"{held} of {len(plans)} seeds hold.")
     if failures:
         print("Failures:", ", ".join(f"{law} {count}" for law, count in failures.most_common()))

@@ -1,0 +1,36 @@
+"""What a service has sent, and what has become of it."""
+
+from collections import defaultdict
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from .plan import Plan
+
+
+class Send(NamedTuple):
+    """One attempt to send an output. The sends of one `chain` follow each other in the program."""
+
+    chain: object
+    queue: str
+    line: tuple[int | None, int]
+
+
+@dataclass
+class History:
+    plan: Plan
+    sent: list[Send] = field(default_factory=list)
+    # For each queue and offset, an index into `sent`.
+    arrived: dict[str, dict[int, int]] = field(default_factory=lambda: defaultdict(dict))
+    dead: set[int] = field(default_factory=set)
+    left: int = 0  # The number of inputs that are not settled in the end.
+    # Why the program began again: it had ended, or had been told of a full queue.
+    restarts: list[str] = field(default_factory=list)
+    seconds: float = 0
+    careful_seconds: float | None = None  # The time of the same program if it waits for each receipt.
+
+    def arrivals(self, queue: str) -> list[int]:
+        """Return the contents of a queue in order, as indexes into `sent`."""
+        return [index for _, index in sorted(self.arrived[queue].items())]
+
+    def lines(self, queue: str) -> list[tuple[int | None, int]]:
+        return [self.sent[index].line for index in self.arrivals(queue)]

@@ -1,0 +1,190 @@
+"""The service that a plan describes. It uses only the public API, and records each send."""
+
+import random
+from contextlib import suppress
+
+import penstock
+
+from .history import History, Send
+from .plan import CONCURRENT, SINGLE_SENDS
+from .styles import STYLES, WORKERS
+
+BODY_SIZE, MAX_MESSAGE = 80, 500
+
+
+async def serve(history: History) -> None:
+    """Run the service once, until it ends or raises."""
+    plan, style = history.plan, STYLES[history.plan.style]
+    group = "service" if plan.source == "topic" else ""
+    async with (
+        style.connect() as client,
+        style.using(client.consumer("in", group=group, prefetch=plan.prefetch, lease=plan.lease)) as consumer,
+        style.using(client.producer("out", linger=plan.linger, batch_max=plan.batch_max)) as first,
+        style.using(client.producer("out2", linger=plan.linger, batch_max=plan.batch_max)) as second,
+    ):
+        service = Service(history, client, consumer, dict(zip(plan.output_queues, (first, second), strict=False)))
+        if plan.event == "stop" and not history.restarts:
+            style.call_later(plan.moment / 200, service.stop)
+        if plan.receive in ("workers", "run_workers"):
+            await style.together(lambda _: service.work(), range(WORKERS))
+        else:
+            await service.work()
+
+
+class Service:
+    def __init__(self, history, client, consumer, producers):
+        self.history, self.plan, self.style = history, history.plan, STYLES[history.plan.style]
+        self.client, self.consumer, self.producers = client, consumer, producers
+        self.do = self.style.do
+        self.uses_run = self.plan.receive in ("run", "run_workers")
+        self.chain = object()
+        self.is_stopped = False
+
+    def stop(self):
+        self.is_stopped = True
+        self.consumer.stop()
+
+    async def work(self):
+        try:
+            await (self.do(self.consumer.run(self.style.callback(self.handle_one))) if self.uses_run else self.loop())
+        except Exception:
+            self.stop()
+            raise
+
+    async def loop(self):
+        limit = 6 if self.plan.receive in ("many", "gather") else 1
+        timeout = 5 if self.plan.receive == "until_empty" else None
+        while not self.is_stopped and (messages := await self.do(self.consumer.receive_many(limit, timeout))):
+            if self.plan.receive == "gather":
+                await self.style.together(self.handle_one, messages)
+            else:
+                await self.handle(messages)
+
+    async def handle_one(self, message):
+        await self.handle([message])
+
+    async def handle(self, messages):
+        plan, later = self.plan, []
+        for message in messages:
+            number = message.json() if plan.send == "json" else int(message.body)
+            if not await self.check(message, number) or not await self.insist(message, number):
+                continue
+            if plan.settle == "ack_many":
+                later.append(message)
+            elif plan.settle == "complete" and plan.source == "queue":
+                await self.do(message.complete(1))
+            elif plan.settle == "ack_wait":
+                receipt = await self.do(message.ack())
+                await self.do(receipt.wait())
+            elif not self.uses_run:
+                await self.do(message.ack())
+        if later:
+            await self.do(self.consumer.ack_many(later))
+
+    async def check(self, message, number):
+        """Do the work, and return whether the message is to be forwarded."""
+        if self.plan.work:
+            await self.style.sleep(self.plan.work)
+        if number not in self.plan.bad_inputs or self.plan.bad == "too_large":
+            return True
+        error = BadInput(number)
+        match self.plan.bad:
+            case "raise":
+                raise error
+            case "not_found":
+                await self.do(self.client.job("out/999999").result(timeout=5))
+            case "nack":
+                await self.do(message.nack(error=error))
+            case way:
+                await self.do(message.reject(error if way == "reject_error" else str(error)))
+        return False
+
+    async def insist(self, message, number):
+        """Call `forward`. If a queue is full, begin again after a pause, or leave that to `Consumer.run`."""
+        while True:
+            try:
+                return await self.forward(message, number)
+            except penstock.QueueFull:
+                self.history.restarts.append("told of a full queue")
+                if self.uses_run:
+                    self.chain = object()  # The program gives this input up, so the next input may overtake it.
+                    raise
+                await self.style.sleep(0.3 + random.random())
+
+    async def forward(self, message, number):
+        """Send the outputs, and return whether the message still has to be settled."""
+        plan, sent, lines = self.plan, self.history.sent, self.plan.lines_of(number)
+        chain = object() if plan.receive in CONCURRENT or plan.send == "outputs" else self.chain
+        size = MAX_MESSAGE + 100 if plan.bad == "too_large" and number in plan.bad_inputs else BODY_SIZE
+        settles = plan.send in ("transaction", "outputs")
+        for queue in self.producers:
+            bodies = [b"%*d" % (size, len(sent) + at) for at in range(len(lines))]
+            sent.extend(Send(chain, queue, line) for line in lines)
+            if settles:
+                await self.send_and_settle(queue, bodies, message)
+            else:
+                await self.send(queue, bodies, [*map(str, lines)], message.key)
+        if plan.work_after:
+            await self.style.sleep(plan.work_after)
+        if plan.settle == "flush_ack":
+            for producer in self.producers.values():
+                with suppress(penstock.AlreadyExists):
+                    await self.do(producer.flush())
+        return not settles
+
+    async def send(self, queue, bodies, ids, key):
+        way, producer = self.plan.send, self.producers[queue]
+        if way == "shared_ids" and self.plan.receipt != "ignore":
+            way = "id"  # If the program looks at the receipt, a taken id refuses the whole batch.
+        match way:
+            case "json":
+                for body in bodies:
+                    await self.put(producer.send_json, {"index": body.decode()}, key=key)
+            case _ if way in SINGLE_SENDS:
+                for body, name in zip(bodies, ids, strict=True):
+                    sender = await self.do(self.client.producer(queue)) if way == "new_producer" else producer
+                    await self.put(sender.send, body, key=key, **({way: name} if way in ("id", "once") else {}))
+            case "send_many":
+                await self.put(producer.send_many, bodies, key=key)
+            case "ids" | "shared_ids":
+                await self.put(producer.send_many, bodies, key=key, ids=ids)
+            case "send_all":
+                await self.do(producer.send_all(bodies, key=key))
+            case "head_and_all":
+                await self.put(producer.send, bodies[0], key=key)
+                await self.do(producer.send_all(bodies[1:], key=key))
+            case "submit":
+                await self.do(self.client.submit_many(queue, bodies))
+            case "with_producer":
+                async with self.style.using(self.client.producer(queue)) as own:
+                    for body in bodies:
+                        await self.put(own.send, body, key=key)
+
+    async def send_and_settle(self, queue, bodies, message):
+        if self.plan.send == "outputs" and self.plan.source == "queue":
+            await self.put(message.complete, None, outputs={queue: bodies})
+            return
+        async with self.style.using(self.client.transaction()) as transaction:
+            for body in bodies:
+                transaction.send(queue, body)
+            transaction.ack(message)
+
+    async def put(self, send, *args, **options):
+        """Call `send`. A careful program waits for the receipt, and repeats the call while the queue is full."""
+        while True:
+            receipt = await self.do(send(*args, **options))
+            if self.plan.receipt == "ignore":
+                return
+            has_result = self.plan.receipt == "result" and self.plan.send != "outputs"
+            try:
+                with suppress(penstock.AlreadyExists):
+                    await self.do(receipt.result() if has_result else receipt.wait())
+            except penstock.QueueFull:
+                await self.style.sleep(0.25)
+            else:
+                assert receipt.done, "the receipt has not waited"
+                return
+
+
+class BadInput(ValueError):
+    """The program's own error."""

@@ -1,0 +1,75 @@
+"""Lets one program, written as coroutines, use either client. With the synchronous client, they never pause."""
+
+import asyncio
+import sys
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import asynccontextmanager
+
+import penstock
+
+WORKERS = 3
+
+
+def stop_profiling():
+    """Switch off the simulator's kills between functions for this thread. They are costly, and no plan has them."""
+    sys.setprofile(None)
+
+
+class Sync:
+    def connect(self):
+        return self.using(penstock.connect(retry_for="1h"))
+
+    def run(self, coroutine):
+        try:
+            coroutine.send(None)
+        except StopIteration as end:
+            return end.value
+        raise AssertionError("a synchronous program has paused")
+
+    def callback(self, function):
+        return lambda item: self.run(function(item))
+
+    async def do(self, value):
+        return value
+
+    @asynccontextmanager
+    async def using(self, manager):
+        with manager as entered:
+            yield entered
+
+    def sleep(self, seconds):
+        return self.do(time.sleep(seconds))
+
+    async def together(self, function, items):
+        with ThreadPoolExecutor(WORKERS, initializer=stop_profiling) as threads:
+            list(threads.map(self.callback(function), items))
+
+    def call_later(self, seconds, function):
+        threading.Timer(seconds, function).start()
+
+
+class Asyncio:
+    run, sleep = staticmethod(asyncio.run), staticmethod(asyncio.sleep)
+
+    def connect(self):
+        return penstock.connect_async(retry_for="1h")
+
+    def callback(self, function):
+        return function
+
+    async def do(self, awaitable):
+        return await awaitable
+
+    def using(self, manager):
+        return manager
+
+    async def together(self, function, items):
+        await asyncio.gather(*map(function, items))
+
+    def call_later(self, seconds, function):
+        asyncio.get_running_loop().call_later(seconds, function)
+
+
+STYLES = {"sync": Sync(), "asyncio": Asyncio()}
