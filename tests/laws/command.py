@@ -3,6 +3,7 @@
 # ruff: noqa: T201
 
 import argparse
+import gc
 import json
 import logging
 import os
@@ -46,13 +47,17 @@ def play_service(plan, directory: Path, options: argparse.Namespace) -> dict[str
 SUBJECTS = {"jobs": (job_plan.draw, play_jobs), "services": (service_plan.draw, play_service)}
 
 
+def prepare_process() -> None:
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # The parent handles Ctrl-C.
+    gc.freeze()  # Each simulation ends with a collection, which need not visit the imported modules.
+
+
 def make_executor(options: argparse.Namespace) -> Executor:
     """Return threads for jobs, which mostly wait, and processes for simulations, which patch their interpreter."""
     cores = os.cpu_count() or 1
     if options.subject == "jobs":
         return ThreadPoolExecutor(options.parallel or 2 * cores)
-    ignore_ctrl_c = signal.signal, (signal.SIGINT, signal.SIG_IGN)
-    return ProcessPoolExecutor(options.parallel or cores, get_context("spawn"), *ignore_ctrl_c)
+    return ProcessPoolExecutor(options.parallel or cores, get_context("spawn"), prepare_process)
 
 
 def parse_change(text: str) -> tuple[str, object]:

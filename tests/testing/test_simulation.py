@@ -105,7 +105,7 @@ def sends():
         client.create_queue("x")
         began_ns = time.monotonic_ns()
         receipts = [producer.send(b"") for _ in range(3)]
-        assert not any(receipt.done for receipt in receipts)
+        assert not any(receipt.done() for receipt in receipts)
         assert [receipt.wait() for receipt in receipts] == [0, 1, 2]
         assert time.monotonic_ns() - began_ns == 1_000_000
 """

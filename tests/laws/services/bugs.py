@@ -25,7 +25,7 @@ def remember_receipt(right, producer, bodies, **options):
 
 
 def poll_for_receipt(right, message):
-    if not receipts[0].done:
+    if not receipts[0].done():
         time.sleep(1)
     return right(message)
 

@@ -1,5 +1,6 @@
 """Plays a plan in the application simulator, with a supervisor for the service and a slow reader of its outputs."""
 
+import re
 import time
 import traceback
 from contextlib import nullcontext
@@ -120,7 +121,7 @@ def read(history: History) -> None:
             history.left = info.ready + info.leased + info.delayed + info.waiting
             messages = consumer.receive_many(1000 if plan.limit == "none" else 7, min(0.1 + history.seconds / 10, 9))
             for message in messages:
-                index = message.json()["index"] if plan.send == "json" else message.body.split()[-1]
+                index = message.json()["index"] if plan.send == "json" else re.search(rb"\d+", message.body)[0]
                 history.arrived[message.queue][message.offset] = int(index)
             if messages:
                 consumer.ack_many(messages)

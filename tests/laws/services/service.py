@@ -118,7 +118,7 @@ class Service:
         size = MAX_MESSAGE + 100 if plan.bad == "too_large" and number in plan.bad_inputs else BODY_SIZE
         settles = plan.send in ("transaction", "outputs")
         for queue in self.producers:
-            bodies = [b"%*d" % (size, len(sent) + at) for at in range(len(lines))]
+            bodies = [b"%-*d" % (size, len(sent) + at) for at in range(len(lines))]
             sent.extend(Send(chain, queue, line) for line in lines)
             if settles:
                 await self.send_and_settle(queue, bodies, message)
@@ -182,7 +182,7 @@ class Service:
             except penstock.QueueFull:
                 await self.style.sleep(0.25)
             else:
-                assert receipt.done, "the receipt has not waited"
+                assert receipt.done(), "the receipt has not waited"
                 return
 
 
