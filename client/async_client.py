@@ -44,8 +44,8 @@ class AsyncClient(
 
     The methods have the same names and arguments as the methods of `Client`. Await every method that sends a request,
     use `async with` instead of `with`, and use `async for` instead of `for`. `producer`, `consumer`, `watch` and `hold`
-    work with either `async with` or `await`. `job`, `job_array`, `table` and `transaction` send no request and are not
-    awaited.
+    work with either `async with` or `await`, and start only then. `job`, `job_array`, `table` and `transaction` send no
+    request and are not awaited.
 
     Any number of asyncio tasks can share the client, as long as they run in the event loop in which it connected. The
     client starts no thread: the event loop renews leases and reconnects. Code that blocks the loop therefore delays the
@@ -96,6 +96,7 @@ class AsyncClient(
         return self._replayed(self._replay(topic, start, stop, wait, consistency), consistency)
 
     async def _replayed(self, replay: Replay, consistency: Consistency) -> AsyncIterator[AsyncMessage]:
+        await self._run(replay.begin(), replay.start_consistency)
         while not replay.over:
             for message in await self._run(replay.more(), consistency):
                 yield message

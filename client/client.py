@@ -287,9 +287,9 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
         Args:
             topic: The name of the topic.
             start: Where to start: `"earliest"`, `"latest"`, an offset (an `int`), or a time. Give seconds since 1970 as
-                a `float`.
-            stop: The offset or time at which to stop, exclusive. By default, the replay stops at the current end of the
-                topic.
+                a `float`. `"latest"` is the end of the topic at this call, even if you iterate later.
+            stop: The offset or time at which to stop, exclusive. By default, the replay stops where the topic ends when
+                you start to iterate.
             wait: Keep waiting for new messages until none has arrived for this duration. `None` waits forever.
             consistency: With `"local"`, any node answers from its own copy. A local replay cannot use `wait`.
 
@@ -300,6 +300,7 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
         return self._replayed(self._replay(topic, start, stop, wait, consistency), consistency)
 
     def _replayed(self, replay: Replay, consistency: Consistency) -> Iterator[Message]:
+        self._run(replay.begin(), replay.start_consistency)
         while not replay.over:
             yield from self._run(replay.more(), consistency)
 

@@ -5,14 +5,17 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from datetime import datetime
 from typing import Any, TypeAlias
 
-from ...common.errors import InvalidArgument
+from ...common.errors import Closed, InvalidArgument
 from ...common.units import Duration, duration_ms, moment_ms, plain
+from ...protocol.incarnations import INCARNATION
 from ...protocol.limits import OFFSET_MAX
+from ..connection.base_connection import BaseConnection, Consistency
 from ..connection.queue_ref import QueueRef
-from ..connection.steps import Steps
+from ..connection.steps import Steps, Wait
 from ..session.request import Request
 from ..types.moments import place_in
 from .delivery import Delivery, DeliveryOwner
@@ -71,17 +74,45 @@ class Replay:
         self._wait_ms = NEVER_MS if wait is None else duration_ms(wait, "wait")
         self._left_ms = self._wait_ms  # how much longer the replay waits for the next message
         self._ends = stop is None and not self._wait_ms
+        self._latest: Request | None = None  # the request for the position of "latest"
+        self._may_lag = False  # whether the node that is read may not have reached that position
+        self.start_consistency: Consistency = "primary"  # the consistency with which to run `begin`
 
     @property
     def waits(self) -> bool:
         """Whether the replay waits for new messages at the end of the topic."""
         return self._wait_ms > 0
 
+    def ask_for_start(self, connection: BaseConnection, consistency: Consistency) -> None:
+        """Ask where "latest" is, without waiting. Only the primary can answer ahead of the client's later sends."""
+        if self._where["start"] != "latest":
+            return
+        self._may_lag = consistency == "local"
+        self._latest = Request("read", {"topic": self._topic.name, "messages": 1, **self._where, **self._topic.args})
+        with suppress(Closed):  # `begin` raises this error again.
+            if self._may_lag and not connection.stands:  # A local replay also works without a primary.
+                connection, self.start_consistency = connection.local(), "local"
+            connection.limit(self._latest)
+            connection.tell(self._latest)
+
+    def begin(self) -> Steps[None]:
+        """Wait for the answer to `ask_for_start`, and raise its error."""
+        if (request := self._latest) is not None:
+            yield Wait(lambda: request.done)
+            if request.error is not None:
+                raise request.error
+            self._where = {"start": "offset", "at": request.body["next"]}
+            self._topic.incarnation = request.body.get(INCARNATION)
+
     def more(self) -> Steps[list[Any]]:
         """Return the next messages, or [] if none arrived in time or the replay is over."""
         return self._topic.tie(self._more())
 
     def _more(self) -> Steps[list[Any]]:
+        if self._may_lag:  # A node refuses an offset beyond the end of its copy.
+            answer = yield Request("read", {"topic": self._topic.name, "messages": 1, "start": "latest"})
+            self._may_lag, self.over = False, answer.body["end"] <= self._where["at"]
+            return []
         left = PAGE
         if self._stop is not None and self._where["start"] == "offset":
             left = min(PAGE, self._stop - self._where["at"])

@@ -5,12 +5,15 @@ import time
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from itertools import count
+from typing import Any
 
 import pytest
 from kit.waiting import time_between_messages, wait_until
 
 import penstock
 from penstock.testing import Broker
+
+from .loops import Play
 
 _numbers = count()
 
@@ -269,3 +272,34 @@ def test_an_ack_of_a_message_that_the_topic_has_deleted_names_the_retention(brok
             client.producer("news").send(b"new").wait()
             with pytest.raises(penstock.LeaseLost, match="its retention is shorter than the work on it"):
                 message.ack().wait()
+
+
+@pytest.mark.parametrize("options", [{}, {"wait": "10ms"}, {"consistency": "local"}])
+def test_latest_is_the_moment_of_the_call(client: penstock.Client, topic: str, options: dict[str, Any]) -> None:
+    publish(client, topic, b"old")
+    updates = client.replay(topic, "latest", **options)
+    publish(client, topic, b"new")
+    assert bodies_of(updates) == [b"new"]
+
+
+def test_latest_needs_no_await(with_client: Play, topic: str) -> None:
+    async def play(client: penstock.AsyncClient, _: str) -> None:
+        async with client.producer(topic) as producer:
+            updates = client.replay(topic, "latest")
+            await producer.send(b"new")
+        assert [message.body async for message in updates] == [b"new"]
+
+    with_client(play)
+
+
+def test_a_replay_from_latest_raises_on_iteration(client: penstock.Client, topic: str) -> None:
+    missing, replaced = client.replay("missing", "latest"), client.replay(topic, "latest")
+    client.delete(topic)
+    client.create_topic(topic)
+    for updates in (missing, replaced):
+        with pytest.raises(penstock.NotFound):
+            next(updates)
+    client.close()
+    updates = client.replay(topic, "latest")
+    with pytest.raises(penstock.Closed):
+        next(updates)
