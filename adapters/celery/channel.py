@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 from amqp.basic_message import Message
@@ -24,7 +25,7 @@ from ...protocol.message_options import Tenant
 from .patience import limit, patience_s
 from .publisher import Publisher
 from .puller import Arrival, Puller, Window
-from .routes import Binding
+from .routes import CONSUMERS, PRIVATE, Binding
 
 PROPERTIES: Final = frozenset(name for name, _ in Message.PROPERTIES)  # The standard AMQP message properties.
 # The task headers that hold a printable form of the arguments, for logs and monitoring.
@@ -39,6 +40,7 @@ class Subscription(NamedTuple):
     name: str
     no_ack: bool
     callback: Callable[[Any], object]
+    record: Binding | None  # The row that keeps a queue with `auto_delete` from being deleted.
 
 
 class Channel(virtual.Channel):
@@ -98,7 +100,12 @@ class Channel(virtual.Channel):
                     info = self._client.describe(name)
                 else:
                     is_new = not self._routes.is_temporary(queue)
-                    info = self._routes.create_temporary(queue) if exclusive or auto_delete else self._create(name)
+                    is_private = exclusive or (auto_delete and PRIVATE.search(queue))
+                    info = self._routes.create_temporary(queue) if is_private else self._create(name)
+                    if auto_delete and not is_private:
+                        self._routes.auto_deleted.add(queue)
+                    else:
+                        self._routes.auto_deleted.discard(queue)
                     if is_new and exclusive and info.ready:
                         # A new exclusive queue must start empty. These messages were meant for a killed worker with
                         # the same name, and may include a shutdown command.
@@ -130,7 +137,7 @@ class Channel(virtual.Channel):
         self._routes.unbind(Binding(exchange, self.typeof(exchange).type, queue, routing_key or ""))
 
     def list_bindings(self) -> Any:
-        return ((each.queue, each.exchange, each.routing_key) for each in self._routes.of())
+        return ((it.queue, it.exchange, it.routing_key) for it in self._routes.of() if it.exchange != CONSUMERS)
 
     def queue_delete(self, queue: str, if_unused: bool = False, if_empty: bool = False, **options: Any) -> None:
         with suppress(NotFound):
@@ -225,13 +232,16 @@ class Channel(virtual.Channel):
     def basic_consume(
         self, queue: str, no_ack: bool, callback: Callable[[Any], object], consumer_tag: str, **options: Any
     ) -> None:
-        self._subscriptions[consumer_tag] = Subscription(queue, self._target.name(queue), no_ack, callback)
+        record = self._routes.join(queue) if queue in self._routes.auto_deleted else None
+        self._subscriptions[consumer_tag] = Subscription(queue, self._target.name(queue), no_ack, callback, record)
 
     def basic_cancel(self, consumer_tag: str) -> None:
         if (cancelled := self._subscriptions.pop(consumer_tag, None)) is None:
             return
         self.pull()
-        if self._routes.is_temporary(cancelled.queue) and all(
+        if cancelled.record is not None:
+            self._routes.leave(cancelled.record)
+        elif self._routes.is_temporary(cancelled.queue) and all(
             it.queue != cancelled.queue for it in self._subscriptions.values()
         ):
             self._routes.delete_queue(cancelled.queue)
@@ -317,9 +327,10 @@ class Channel(virtual.Channel):
         self._end()
 
     def _end(self) -> list[Callable[[], None]]:
-        """Stop consuming, and return the functions that wait until the broker has received all acks."""
+        """Stop consuming, and return the functions that wait for all acks and then delete unused queues."""
         if self.closed or self.connection.is_inherited:
             return []
+        leaving = [partial(self._routes.leave, it.record) for it in self._subscriptions.values() if it.record]
         self._subscriptions.clear()
         self.pull()
         self.basic_recover()
@@ -327,4 +338,4 @@ class Channel(virtual.Channel):
         for consumer in getters:
             consumer.retire()
         super().close()
-        return [*(puller.join for puller in self._pullers), *(consumer.flush for consumer in getters)]
+        return [*(puller.join for puller in self._pullers), *(consumer.flush for consumer in getters), *leaving]

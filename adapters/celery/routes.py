@@ -3,21 +3,35 @@
 Each binding of a queue to an exchange is a row in a table, so that all processes see it. A queue that only one
 connection uses, such as a worker's mailbox, is *temporary*. Temporary queues and their bindings are tied to a lease (a
 hold) of that connection. The broker deletes them when the connection is closed, or soon after its process dies.
+
+Any other queue with `auto_delete` is an ordinary queue, which its last consumer deletes. Each consumer is recorded as a
+binding to the exchange `CONSUMERS`, tied to its connection's lease. Earlier releases can read such rows too.
 """
 
 from __future__ import annotations
 
 import hashlib
+import logging
+import re
 import threading
+import time
 from contextlib import suppress
 from typing import Final, NamedTuple
+from uuid import uuid4
 
 from ...client import Client, Hold, QueueInfo
-from ...common.errors import NotFound
+from ...common.errors import NotFound, PermissionDenied
 from .clients import Target
 
 BINDINGS: Final = "kombu.bindings"  # The name of the table that holds the bindings.
 LEASE: Final = "30s"  # The duration of the lease on temporary queues. It is much longer than a fail-over takes.
+CONSUMERS: Final = "kombu.consumers"
+SWEEP_S: Final = 30.0  # Seconds between searches for the queues of dead consumers.
+UUID: Final = r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$"
+# The names of the mailboxes and the event, broadcast and reply queues that Celery makes for a single process.
+PRIVATE: Final = re.compile(rf"\.pidbox$|^celeryev\.|^(bcast\.|amq\.gen-)?{UUID}")
+
+log = logging.getLogger("penstock")
 
 
 class Binding(NamedTuple):
@@ -38,6 +52,9 @@ class Routes:
         self._table = client.table(target.name(BINDINGS))
         self._hold: Hold | None = None
         self._own: dict[str, set[Binding]] = {}  # The bindings of each of this connection's temporary queues.
+        self.auto_deleted: set[str] = set()  # The other queues that this connection has declared with `auto_delete`.
+        self._consumers: set[Binding] = set()  # This connection's consumers of those queues.
+        self._sweep_at = 0.0
         self._lock = threading.RLock()
 
     # -- exchanges -------------------------------------------------------------------------------------------------
@@ -55,7 +72,7 @@ class Routes:
             is_own = binding.queue in self._own
             if is_own:
                 self._own[binding.queue].add(binding)
-            lease = self._hold if is_own else None
+            lease = self._lease() if is_own or binding in self._consumers else None
             try:
                 self._table.put(self._key(binding), [*binding], lease=lease)
             except NotFound:
@@ -83,33 +100,68 @@ class Routes:
     def delete_queue(self, queue: str) -> None:
         """Delete a queue with its bindings."""
         with self._lock:
+            with suppress(NotFound):
+                self._client.delete(self._target.name(queue))
             bindings = self._own.pop(queue, None)
             for binding in self.of() if bindings is None else bindings:
                 if binding.queue == queue:
                     self.unbind(binding)
-            with suppress(NotFound):
-                self._client.delete(self._target.name(queue))
+
+    def _lease(self) -> Hold:
+        if self._hold is None:
+            self._hold = self._client.hold(LEASE)
+        return self._hold
+
+    def join(self, queue: str) -> Binding:
+        """Record a consumer of a queue with `auto_delete`, and return the record to pass to `leave`."""
+        consumer = Binding(CONSUMERS, "direct", queue, uuid4().hex)
+        with self._lock:
+            self._consumers.add(consumer)
+            self.bind(consumer)
+            if re.search(UUID, queue):  # No successor will use this name, so leave a lasting row for `keep` to find.
+                self.bind(consumer._replace(routing_key=""))
+        return consumer
+
+    def leave(self, consumer: Binding) -> None:
+        """Remove the record of a consumer, and delete its queue if no other consumer is left."""
+        with self._lock:
+            self._consumers.discard(consumer)
+            self.unbind(consumer)
+            self._delete_unused(consumer.queue)
+
+    def _delete_unused(self, *queues: str) -> None:
+        rows = self.of(CONSUMERS)
+        for queue in {*queues, *(row.queue for row in rows)} - {row.queue for row in rows if row.routing_key}:
+            try:
+                self.delete_queue(queue)
+            except PermissionDenied as error:
+                log.warning("the queue %s stays despite auto_delete: %s", queue, error)
 
     def create_temporary(self, queue: str) -> QueueInfo:
         """Create a queue that is deleted with the connection, or take over the queue from a dead process."""
         with self._lock:
-            if self._hold is None:
-                self._hold = self._client.hold(LEASE)
-            info = self._client.create_queue(self._target.name(queue), exist_ok=True, lease=self._hold)
+            info = self._client.create_queue(self._target.name(queue), exist_ok=True, lease=self._lease())
             self._own.setdefault(queue, set())
             return info
 
     def keep(self) -> None:
-        """Recreate the temporary queues if their lease expired while this process was disconnected."""
+        """Restore what a lease that expired has taken with it, and delete the unique queues of dead consumers."""
         with self._lock:
-            if self._hold is None or not self._hold.lost:
-                return
-            self._hold.abandon()
-            self._hold, lost, self._own = None, self._own, {}
-            for queue, bindings in lost.items():
-                self.create_temporary(queue)
-                for binding in bindings:
-                    self.bind(binding)
+            if self._hold is not None and self._hold.lost:
+                lost, self._hold = self._hold, self._client.hold(LEASE)
+                try:
+                    for queue in self._own:
+                        self.create_temporary(queue)
+                    for binding in self._consumers.union(*self._own.values()):
+                        self.bind(binding)
+                except BaseException:
+                    self._hold.abandon()  # The next call starts again.
+                    raise
+                finally:
+                    lost.abandon()  # This comes last, because the lease may have survived a restart of the broker.
+            if self._consumers and time.monotonic() >= self._sweep_at:
+                self._sweep_at = time.monotonic() + SWEEP_S
+                self._delete_unused()
 
     def close(self) -> None:
         """Delete the temporary queues."""
