@@ -7,6 +7,7 @@ import socket
 import sys
 from collections.abc import Sequence
 from pathlib import Path
+from types import FrameType
 from typing import Any
 
 import penstock
@@ -70,6 +71,7 @@ def connect(
     from .connection.connection import Connection
     from .login.keys import remember, resolve
 
+    _refuse_await(sys._getframe().f_back)
     hello, retry_for_ms = _checked(retry_for, read_only, name)
     traces = chosen_tracing(tracing)
     endpoints, credentials = resolve(endpoint, user, password, token, retry_for_ms)
@@ -82,6 +84,21 @@ def connect(
         connection.close()
         raise
     return Client(connection)
+
+
+def _refuse_await(caller: FrameType | None) -> None:
+    """Raise TypeError if the caller's next step is `await` or `async with`.
+
+    A method `Client.__await__` could raise this error too, but frameworks would then take each client for an awaitable.
+    """
+    import dis
+    import inspect
+
+    if caller is not None and caller.f_code.co_flags & (inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR):
+        step = next(it for it in dis.Bytecode(caller.f_code) if it.offset > caller.f_lasti and it.opname != "COPY")
+        is_async_with = step.opname == "LOAD_SPECIAL" and step.argrepr == "__aexit__"  # Python 3.14 and later
+        if is_async_with or step.opname in ("GET_AWAITABLE", "BEFORE_ASYNC_WITH"):
+            raise TypeError("connect() does not work with `await` or `async with`: use penstock.connect_async()")
 
 
 @like(connect)
