@@ -25,6 +25,8 @@ class PenstockError(Exception):
     retryable: bool = False
     stored: int = 0
     stored_ids: str = ""
+    # Whether the error counts against a consumer's message in hand. With None, the kind of error decides.
+    _blames_input: bool | None = None
 
     def __init__(self, message: str, hint: str = "") -> None:
         super().__init__(message)
@@ -165,6 +167,13 @@ class Timeout(PenstockError):
     """An operation did not finish in time, or no node answered within the client's `retry_for`."""
 
     retryable = True
+
+
+def make_overdue(message: str, hint: str) -> Timeout:
+    """Return a Timeout that is about a job or a lock, and not about the broker."""
+    error = Timeout(message, hint)
+    error._blames_input = True
+    return error
 
 
 class ProtocolError(PenstockError):

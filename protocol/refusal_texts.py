@@ -55,6 +55,14 @@ def is_queue_missing(message: str) -> bool:
     return message.startswith("there is no queue")
 
 
+def parse_unreadable(message: str) -> str:
+    """Return the queue that a consumer cannot read, because it, its group or the right is missing, or else ""."""
+    found = re.search(
+        rf"^there is no {QUEUE_OR_TOPIC} '(.+)'|^\w+ (\S+) has no group | may not pull from (\S+)$", message
+    )
+    return "" if found is None else found[1] or found[2] or found[3]
+
+
 def describe_unknown(noun: str, name: object) -> str:
     """Return the message about an unknown "argument" or "option"."""
     return f"unknown {noun} {shown(name)}"

@@ -83,13 +83,21 @@ class AsyncConnection(BaseConnection):
     def notify(self) -> None:
         self._from_anywhere(self._wake)
 
+    def check_loop(self) -> None:
+        if asyncio.get_running_loop() is not self._loop:
+            raise InvalidArgument("this client belongs to another event loop", "connect in the loop that uses it")
+
+    def check(self) -> None:
+        super().check()
+        if self._loop.is_closed():
+            raise InvalidArgument("the event loop of this client has ended", "connect in the loop that uses it")
+
     async def run(self, steps: Steps[T]) -> T:
         """Run a generator of requests and waits, and return its result.
 
         If the asyncio task is cancelled, CancelledError is raised inside the generator.
         """
-        if asyncio.get_running_loop() is not self._loop:
-            raise InvalidArgument("this client belongs to another event loop", "connect in the loop that uses it")
+        self.check_loop()
         try:
             step = next(steps)
             while True:

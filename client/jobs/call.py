@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
-from ...common.errors import InvalidArgument, PenstockError, Timeout
+from ...common.errors import InvalidArgument, PenstockError, make_overdue
 from ...common.units import Duration
 from ...protocol.job_status import UNFINISHED, JobStatus
 from ...protocol.limits import DELAY_MAX_MS
@@ -67,7 +67,7 @@ def _call(
                 why = "" if hint == "wait longer" else f"{hint}; "
                 hint = f"{why}the job will not continue: use a longer timeout, or keep=True"
             late = f"within {deadline.timeout_s:g} s"
-            raise Timeout(f"job {queue}/{offset} is {status} and did not end {late}", hint)
+            raise make_overdue(f"job {queue}/{offset} is {status} and did not end {late}", hint)
         wait_ms = deadline.wait_ms(PARK_MS)
         request = yield Request("job_result", {**job_args, "wait_ms": wait_ms}, wait_ms=wait_ms, orphaned=abandon)
     outcome = JobOutcome.from_answer(queue, offset, request)

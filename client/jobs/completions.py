@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from typing import Any, Generic, TypeVar
 
-from ...common.errors import NotFound, PermissionDenied, Timeout
+from ...common.errors import NotFound, PermissionDenied, Timeout, make_overdue
 from ...common.units import Duration
 from ...protocol import wire
 from ...protocol.job_status import UNFINISHED, JobStatus
@@ -201,7 +201,7 @@ def not_ended(deadline: Deadline, job: str, count: int) -> Timeout:
     """Return the error for `count` jobs that are unfinished at the deadline. `job` is the id of one of them."""
     late = f"within {deadline.timeout_s:g} s" if deadline.timeout_s else "yet"
     which = f"job {job}" if count == 1 else f"{count} jobs, such as {job},"
-    return Timeout(f"{which} did not end {late}", "wait longer")
+    return make_overdue(f"{which} did not end {late}", "wait longer")
 
 
 def present_cursor() -> Steps[int]:
@@ -267,6 +267,6 @@ def _drain(queue: str, deadline: Deadline) -> Steps[list[JobOutcome]]:
         if patience.over:
             yield from patience.look({queue: ()})
         if deadline.over:
-            raise Timeout(
+            raise make_overdue(
                 f"{waiting} jobs of {queue!r} are not done within {deadline.timeout_s:g} s", "is a pool running?"
             )

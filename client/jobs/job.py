@@ -17,7 +17,7 @@ from copy import copy
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Generic, Self
 
-from ...common.errors import Closed, InvalidArgument, NoQuorum, NotFound, Timeout
+from ...common.errors import Closed, InvalidArgument, NoQuorum, NotFound, Timeout, make_overdue
 from ...common.units import Duration
 from ...protocol.job_status import UNFINISHED, JobStatus
 from ...protocol.reuse import SAVED_TYPES
@@ -179,7 +179,7 @@ class BaseJob(Handle):
                 self.ended(outcome)
             elif deadline.over:
                 late = f"within {deadline.timeout_s:g} s" if deadline.timeout_s else "yet"
-                raise Timeout(f"job {self.id} is {status} and did not end {late}", "wait longer")
+                raise make_overdue(f"job {self.id} is {status} and did not end {late}", "wait longer")
         if self._outcome.status == JobStatus.UNKNOWN:
             raise NotFound(f"job {self.id} does not exist")
         return self._outcome

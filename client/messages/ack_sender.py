@@ -18,8 +18,9 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from ...common.errors import InvalidArgument, LeaseLost, PenstockError, SessionExpired, shown
-from ...common.units import Duration, duration_ms
+from ...common.units import Duration, duration_ms, duration_text
 from ...protocol import wire
+from ...protocol.limits import DELAY_MAX_MS, REASON_MAX
 from ..connection.base_connection import BaseConnection
 from ..session.request import Request
 from ..types.checks import as_bytes, several
@@ -28,6 +29,7 @@ from . import at_exit
 from .ack_batcher import GATHER_BYTES, AckBatcher, Range, Settlement
 from .delivery import Delivery, lost_hint
 from .message import BaseMessage
+from .refusals import LOOK_MS
 
 if TYPE_CHECKING:
     from ..tracing import Tracing
@@ -45,15 +47,36 @@ def checked_outputs(outputs: Mapping[str, Iterable[bytes]]) -> dict[str, list[by
     }
 
 
+def checked_ms(duration: Duration, name: str) -> int:
+    """Return a duration in milliseconds, or raise InvalidArgument now, since nobody may look at the broker's reply."""
+    if (ms := duration_ms(duration, name)) > DELAY_MAX_MS:
+        raise InvalidArgument(f"{name} is {shown(duration)}", f"give at most {duration_text(DELAY_MAX_MS)}")
+    return ms
+
+
+def _delay_args(delay: Duration | None) -> dict[str, Any]:
+    return {} if delay is None else {"delay_ms": checked_ms(delay, "delay")}
+
+
+def checked_text(text: object, name: str, size: int | None = REASON_MAX) -> str:
+    """Return a text for people in a form that the broker accepts. Raises InvalidArgument if it is no string."""
+    if not isinstance(text, str):
+        raise InvalidArgument(f"{name} is {shown(text)}", "give a string")
+    return text.encode(errors="backslashreplace").decode()[:size]
+
+
 def nack_args(delay: Duration | None, error: BaseException | Mapping[str, Any] | str | None) -> dict[str, Any]:
     """Return the request arguments for a nack. Raises InvalidArgument."""
-    args: dict[str, Any] = {} if delay is None else {"delay_ms": duration_ms(delay, "delay")}
-    return args | ({} if error is None else {"error": pack_error(error), "reason": reason_of(error)})
+    if isinstance(delay, BaseException):
+        raise InvalidArgument(f"delay is {shown(delay)}", "write nack(error=error)")
+    return _delay_args(delay) | ({} if error is None else {"error": pack_error(error), "reason": reason_of(error)})
 
 
-def reject_args(reason: str, error: BaseException | Mapping[str, Any] | str | None) -> dict[str, Any]:
+def reject_args(reason: str | BaseException, error: BaseException | Mapping[str, Any] | str | None) -> dict[str, Any]:
     """Return the request arguments for a reject. Raises InvalidArgument."""
-    args: dict[str, Any] = {"reason": reason} if reason else {}
+    if isinstance(reason, BaseException):
+        reason, error = ("", reason) if error is None else (reason_of(reason), error)
+    args: dict[str, Any] = {"reason": checked_text(reason, "reason")} if reason else {}
     if error is not None:
         args["error"] = pack_error(error)
         args["error_text" if reason else "reason"] = reason_of(error)
@@ -62,8 +85,7 @@ def reject_args(reason: str, error: BaseException | Mapping[str, Any] | str | No
 
 def release_args(delay: Duration | None, interrupted: str) -> dict[str, Any]:
     """Return the request arguments for a release. Raises InvalidArgument."""
-    args: dict[str, Any] = {} if delay is None else {"delay_ms": duration_ms(delay, "delay")}
-    return args | ({"interrupted": interrupted} if interrupted else {})
+    return _delay_args(delay) | ({"interrupted": checked_text(interrupted, "interrupted")} if interrupted else {})
 
 
 class AckSender:
@@ -82,7 +104,10 @@ class AckSender:
         self._lease_ms = lease_ms
         self._acks = AckBatcher()
         # the acks and other settlements that the broker has refused since the last flush
-        self._refused: list[Settlement] = []
+        self.refused: dict[Settlement, None] = {}
+        # This is called with a message that is unsettled again, because the outputs of its completion were refused.
+        self.on_refused: Callable[[tuple[Delivery, int], Settlement], None] | None = None
+        self._warn_ms = 0
         at_exit.register()
 
     @property
@@ -145,6 +170,8 @@ class AckSender:
             if request.error is not None and not isinstance(request.error, (LeaseLost, SessionExpired)):
                 delivery.unsettle(index)
                 delivery.consumer.keep(delivery)
+                if self.on_refused is not None:
+                    self.on_refused((delivery, index), settlement)
             self._answered(settlement, request.error)
 
         if self.connection.tracing is not None:
@@ -215,7 +242,7 @@ class AckSender:
 
         Errors that a receipt has already raised are left out.
         """
-        unseen, self._refused = [each for each in self._refused if not each.root.error_seen], []
+        unseen, self.refused = [each for each in self.refused if not each.root.error_seen], {}
         if not unseen or (first := unseen[0].error) is None:
             return None
         count = sum(settlement.count for settlement in unseen)
@@ -300,13 +327,16 @@ class AckSender:
     def _end(self, settlement: Settlement, error: PenstockError | None) -> None:
         self._acks.requests_open -= 1
         if error is not None and settlement.op != "release":
-            self._refused.append(settlement)
+            self.refused[settlement] = None
             if isinstance(error, (LeaseLost, SessionExpired)):
                 self.lost += settlement.count
             if isinstance(error, LeaseLost):
                 # The broker's hint mentions neither cancellation nor the retention of a topic.
                 error.hint = lost_hint(self._group)
-            log.warning("%s of %d messages of %r failed: %s", settlement.op, settlement.count, self._queue, error)
+            # The same inputs are refused again and again while the queue of their outputs is full or missing.
+            if "outputs" not in settlement.args or self.connection.now_ms() >= self._warn_ms:
+                self._warn_ms = self.connection.now_ms() + LOOK_MS
+                log.warning("%s of %d messages of %r failed: %s", settlement.op, settlement.count, self._queue, error)
         elif error is None and settlement.op == "complete":
             self.completed += settlement.count
         settlement.end(error)

@@ -7,6 +7,7 @@ with the same parameters and docstring. Only behavior that differs in an event l
 from __future__ import annotations
 
 import asyncio
+import inspect
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Generator
 from typing import Any, Concatenate, ParamSpec
 
@@ -19,6 +20,7 @@ from .events import BaseWatch, Event
 from .message import BaseMessage
 from .producer import BaseProducer, Producer
 from .receipt import AckReceipt, BaseAckReceipt, BaseReceipt, Receipt
+from .refusals import SENDER, find_sender
 from .tracked_sends import OF_TASK, SendTracker
 
 P = ParamSpec("P")
@@ -33,6 +35,7 @@ class AsyncReceipt(BaseReceipt):
     __slots__ = ()
 
     wait = awaited(Receipt.wait)
+    result = awaited(Receipt.result)
 
     def __await__(self) -> Generator[Any, Any, int]:
         return self.wait().__await__()
@@ -47,6 +50,7 @@ class AsyncAckReceipt(BaseAckReceipt):
     __slots__ = ()
 
     wait = awaited(AckReceipt.wait)
+    settled = awaited(AckReceipt.settled)
 
     def __await__(self) -> Generator[Any, Any, None]:
         return self.wait().__await__()
@@ -58,6 +62,11 @@ def _with_room(
     """Turn a sending method of `Producer` into a coroutine that waits while too many batches are unanswered."""
 
     async def call(self: Any, *args: P.args, **kwargs: P.kwargs) -> Any:
+        if (task := asyncio.current_task(self._connection._loop)) is None:
+            self._connection.check()
+            self._connection.check_loop()
+        if SENDER.get().ident != id(task):
+            find_sender(id(task))
         receipt = method(self, *args, **kwargs)
         if self._batcher.is_crowded or (self._batcher.parked and not self._has_room()):
             await self._run(self._room())
@@ -82,11 +91,16 @@ class AsyncProducer(AsyncMethods, BaseProducer[AsyncReceipt], AsyncClosing):
     RECEIPT = AsyncReceipt
 
     send = _with_room(Producer.send)
+    send_json = _with_room(Producer.send_json)
+    send_packed = awaited(Producer.send_packed, AsyncReceipt)
     send_many = _with_room(Producer.send_many)
     send_all = awaited(Producer.send_all)
     can_send = awaited(Producer.can_send)
     flush = awaited(Producer.flush)
     close = awaited(Producer.close)
+
+    def _identify(self) -> int:
+        return id(asyncio.current_task())
 
 
 class AsyncMessage(BaseMessage):
@@ -141,6 +155,23 @@ class AsyncConsumer(AsyncMethods, BaseConsumer[AsyncMessage, AsyncAckReceipt], A
         messages = await self.receive_many(1, timeout)
         return messages[0] if messages else None
 
+    @like(Consumer.run)
+    async def run(self, handler: Callable[[AsyncMessage], object]) -> None:
+        from .handlers import Handling
+
+        handling = Handling(self, handler, is_async=True)
+        async for message in self:
+            try:
+                if inspect.isawaitable(value := handler(message)):
+                    value = await value
+            except BaseException as error:
+                if not handling.note_error(message, error):
+                    raise
+            else:
+                handling.note_return(message, value)
+            if handling.pause_s:
+                await self._run(handling.pause())
+
     size = awaited(Consumer.size)
 
     def __aiter__(self) -> AsyncIterator[AsyncMessage]:
@@ -163,6 +194,7 @@ class AsyncConsumer(AsyncMethods, BaseConsumer[AsyncMessage, AsyncAckReceipt], A
     progress = awaited(Consumer.progress, AsyncAckReceipt)
     log = awaited(Consumer.log, AsyncAckReceipt)
     extend = awaited(Consumer.extend, AsyncAckReceipt)
+    settle_until = awaited(Consumer.settle_until)
     flush = awaited(Consumer.flush)
     close = awaited(Consumer.close)
 

@@ -23,9 +23,11 @@ from ..connection import operations
 from ..connection.base_connection import BaseConnection
 from ..connection.steps import Deadline, Steps, Wait
 from ..types.checks import several
+from ..types.guesses import correct_guesses
 from . import at_exit
 from .ack_batcher import Settlement
 from .ack_sender import AckSender
+from .blame import may_be_fault_of_message
 from .delivery import Delivery
 from .held_acks import HeldAcks, Hold
 from .large_bodies import with_whole_bodies
@@ -33,8 +35,8 @@ from .leaving import unless_abandoned
 from .message import BaseMessage, runs_of
 from .prefetch import Prefetcher
 from .receipt import BaseAckReceipt, timed_out
-from .tracked_sends import OF_THREAD, Outputs, SendTracker
-from .unsettled import UnsettledMessages, may_be_fault_of_message
+from .tracked_sends import OF_THREAD, Outputs, SendTracker, Trail
+from .unsettled import UnsettledMessages
 
 M = TypeVar("M", bound=BaseMessage)
 R = TypeVar("R", bound=BaseAckReceipt)
@@ -45,6 +47,7 @@ ROOM_REVISION = 9  # the first protocol revision that filters jobs by a consumer
 TaskNames: TypeAlias = Sequence[str | None] | Mapping[str, Sequence[str | None] | None] | None
 
 
+@correct_guesses(subscribe="consumer.run(handler)", nak="message.nack()")
 class BaseConsumer(Generic[M, R]):
     """The base class of `Consumer` and `AsyncConsumer`. `MESSAGE` and `RECEIPT` are the classes that it returns."""
 
@@ -83,8 +86,8 @@ class BaseConsumer(Generic[M, R]):
         self._prefetcher = self._PREFETCHER(
             self, connection, self._ack_sender, self._source_args, lease_ms, prefetch, renew
         )
-        self._held = HeldAcks(self)
-        self._unsettled = UnsettledMessages(self, lease_ms)
+        self._held = HeldAcks(self, self._prefetcher, self._ack_sender)
+        self._unsettled = UnsettledMessages(self._held, lease_ms)
         self._outer_error: BaseException | None = None
 
     def _make_tracker(self) -> SendTracker:
@@ -97,6 +100,7 @@ class BaseConsumer(Generic[M, R]):
             tracker = self._connection.tracker = self._connection.tracker or self._make_tracker()
             tracker.consumers.add(self)
             self._prefetcher.tracker, self._prefetcher.on_renewal = tracker, self._unsettled.review
+            self._ack_sender.on_refused = self._unsettled.note_refused
 
     def _unprotect(self) -> None:
         self._prefetcher.tracker = self._prefetcher.on_renewal = None
@@ -237,8 +241,8 @@ class BaseConsumer(Generic[M, R]):
             size += info.ready + info.delayed + info.waiting
         return size + self._prefetcher.buffered
 
-    def settle_until(self, ready: Callable[[], object], timeout_s: float | None) -> Steps[bool]:
-        """Send the collected acks, and wait until `ready()`. This generator is for internal use by receipts."""
+    def _settle_until(self, ready: Callable[[], object], timeout_s: float | None) -> Steps[bool]:
+        """Send the collected acks, and wait until `ready()`."""
         self._connection.check()
         with self._lock:
             if self._held.count:
@@ -252,7 +256,7 @@ class BaseConsumer(Generic[M, R]):
 
     def _flush(self, timeout: Duration | None) -> Steps[None]:
         timeout_s = Deadline(timeout).timeout_s
-        if not (yield from self.settle_until(lambda: self._held.is_answered, timeout_s)):
+        if not (yield from self._settle_until(lambda: self._held.is_answered, timeout_s)):
             raise timed_out(f"the replies for {self._name()}", timeout_s)
         with self._lock:
             prefetcher = self._prefetcher
@@ -278,9 +282,13 @@ class BaseConsumer(Generic[M, R]):
         if self._connection.dead is None:
             yield Wait(lambda: not self._prefetcher.pulling)
         if self._connection.dead is None and self._held.count:
-            yield from self._held.finish(has_crashed=error is not None)
-        tracker = self._prefetcher.tracker if self._connection.dead is None else None
-        if tracker and error is not None and error is not tracker.closing_error and may_be_fault_of_message(error):
+            yield from self._held.finish(error)
+        is_protected = self._connection.dead is None and self._prefetcher.tracker is not None
+        if is_protected:
+            yield from self._settle_until(lambda: self._held.is_answered, None)
+            with self._lock:
+                self._unsettled.settle_refused(is_closing=True)
+        if is_protected and error is not None and may_be_fault_of_message(error, self._sources):
             yield from self._unsettled.fail(error)
         if self._connection.dead is None:
             yield from self._flush(None)
@@ -303,6 +311,9 @@ class BaseConsumer(Generic[M, R]):
         if end - first == 1 or take is delivery.take_of(end - 1):
             return tracker.find_outputs(clock, (receiver,))
         return tracker.find_outputs(clock, (*dict.fromkeys(delivery.take_of(at)[2] for at in range(first, end)),))
+
+    def _find_oldest(self, trail: Trail | None) -> int | None:
+        return self._prefetcher.find_oldest(trail)
 
     def _check_mine(self, delivery: Delivery) -> None:
         if delivery.consumer is not self:

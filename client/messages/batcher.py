@@ -6,7 +6,7 @@ is over. So a single message leaves at once, and under load each batch grows whi
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from ...common.errors import InvalidArgument, PenstockError
@@ -15,6 +15,8 @@ from ..types.message_options import Shape
 
 if TYPE_CHECKING:
     from ..tracing import SendSpan
+    from .refusals import Sender
+    from .tracked_batch import TrackedBatch
 
 BATCH_MAX = 1_000  # the default number of messages in a full batch
 BATCH_BYTES = 256 * 2**10
@@ -36,10 +38,12 @@ class Batch:
         "full",
         "headers",
         "is_checked",
+        "is_one_send",
         "log_index",
         "max_bytes",
         "max_messages",
         "offset",
+        "senders",
         "sent",
         "shape",
         "size",
@@ -72,7 +76,9 @@ class Batch:
         self.error_seen = False  # true once the error has been raised to the application
         self.span: SendSpan | None = None  # the tracing span, or None if tracing is off
         self.is_checked = False  # true if Penstock itself sends the batch, and so will look at its receipt
-        self.tracked: Any = None  # a `TrackedBatch` while acks may depend on the batch, and after a refusal
+        self.is_one_send = False  # true if index 0 and its receipt stand for all messages, as after `send_many`
+        self.senders: list[Sender] = []  # the threads or tasks that have added messages, until they know the outcome
+        self.tracked: TrackedBatch | None = None  # set while acks may depend on the batch, and after a refusal
 
     def add(self, body: bytes, size: int, header: Header = None) -> int:
         """Add a message of `size` bytes, and return its index in the batch."""
@@ -107,6 +113,28 @@ class Batch:
         if not clock:
             return args
         return {**args, clock: self.times[0] if len(set(self.times)) == 1 else self.times}
+
+    @property
+    def ids(self) -> Sequence[str]:
+        return () if self.shape is None else self.shape.args.get("ids", ())
+
+    def find_shared_options(self) -> Mapping[str, Any] | None:
+        """Return what batches must have in common to share a request, or None if this batch needs its own."""
+        options = {**self.properties(), "ids": bool(self.ids)}
+        is_own = self.is_checked or self.span is not None or "once" in options or list in map(type, options.values())
+        return None if is_own else options
+
+
+def join_batches(batches: Sequence[Batch]) -> Batch:
+    """Return a new batch with the messages of batches that can share a request."""
+    ids = [id for each in batches for id in each.ids]
+    joined = Batch(Shape({**batches[0].properties(), **({"ids": ids} if ids else {})}))
+    joined.size, joined.is_one_send = sum(each.size for each in batches), True
+    for each in batches:
+        joined.bodies += each.bodies
+    if any(each.headers for each in batches):
+        joined.headers = [it for each in batches for it in each.all_headers() or [None] * len(each.bodies)]
+    return joined
 
 
 class Batcher:

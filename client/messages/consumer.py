@@ -10,13 +10,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
-from ...common.errors import InvalidArgument, TooLarge, shown
+from ...common.errors import InvalidArgument, TooLarge
 from ...common.units import Duration, duration_ms
 from ...protocol import values
 from ..connection.closing import Closing
 from ..connection.sync_methods import SyncMethods
 from ..types.checks import several
-from .ack_sender import checked_outputs, nack_args, reject_args, release_args
+from .ack_sender import checked_ms, checked_outputs, checked_text, nack_args, reject_args, release_args
 from .base_consumer import BaseConsumer
 from .message import BaseMessage
 from .receipt import AckReceipt
@@ -63,11 +63,11 @@ class Message(BaseMessage):
         """
         return self._consumer.nack_many([self], delay=delay, error=error)
 
-    def reject(self, reason: str = "", error: Any = None) -> AckReceipt:
+    def reject(self, reason: str | BaseException = "", error: Any = None) -> AckReceipt:
         """Make the message a dead letter at once, because it can never succeed, and return a receipt.
 
         Args:
-            reason: An explanation for people. The default is the message of `error`.
+            reason: An explanation for people. The default is the message of `error`. An exception counts as `error`.
             error: An exception, a string or a dictionary, which is stored as the job's error.
         """
         return self._consumer.reject_many([self], reason=reason, error=error)
@@ -89,7 +89,8 @@ class Message(BaseMessage):
             result: Any value that a task can return, including NumPy arrays and pandas data frames.
             outputs: Message bodies to append to other queues or topics in the same atomic step, such as `{"next":
                 [b"one"]}`. If one of them is refused, the receipt raises `QueueFull` or `NotFound`, nothing is done,
-                and you can settle the message again.
+                and you can settle the message again. If you do not look at the receipt, the message is delivered
+                again, and fails if the refusal is permanent.
 
         Raises:
             InvalidArgument: The result cannot be sent.
@@ -188,6 +189,35 @@ class Consumer(SyncMethods, BaseConsumer[Message, AckReceipt], Closing):
             if message is not None:
                 yield message
 
+    def run(self, handler: Callable[[Message], object]) -> None:
+        """Call a function with each message, until `stop` is called.
+
+        When the function returns, the message is acknowledged, unless the function has settled it. An exception is
+        logged, the message is nacked, and the loop goes on. While different messages fail in a row, the loop pauses for
+        up to 3 seconds between them. If a queue or the broker's disk is full, the message goes back without a failure.
+
+        Args:
+            handler: A function that takes a message. Its result is ignored. Only the asyncio consumer accepts a
+                coroutine function.
+
+        Raises:
+            InvalidArgument: The handler is not such a function.
+            PenstockError: The broker is away, or the consumer cannot read its queue. See `receive`.
+        """
+        from .handlers import Handling
+
+        handling = Handling(self, handler, is_async=False)
+        for message in self:
+            try:
+                value = handler(message)
+            except BaseException as error:
+                if not handling.note_error(message, error):
+                    raise
+            else:
+                handling.note_return(message, value)
+            if handling.pause_s:
+                self._run(handling.pause())
+
     def size(self) -> int:
         """Return the number of messages that are waiting, at the broker or in this consumer's prefetch buffer.
 
@@ -233,7 +263,7 @@ class Consumer(SyncMethods, BaseConsumer[Message, AckReceipt], Closing):
     def reject_many(
         self,
         messages: Sequence[BaseMessage],
-        reason: str = "",
+        reason: str | BaseException = "",
         error: BaseException | Mapping[str, Any] | str | None = None,
     ) -> AckReceipt:
         """Make several messages dead letters at once, and return one receipt.
@@ -266,8 +296,11 @@ class Consumer(SyncMethods, BaseConsumer[Message, AckReceipt], Closing):
             delivery, index = message._delivery, message._index
             self._check_mine(delivery)
             if sent := self._find_outputs(delivery, index, index + 1):
-                return self.RECEIPT(self, self._held.add((delivery, index, index + 1), sent, [packed], outputs))
-            return self.RECEIPT(self, [self._ack_sender.complete_with(delivery, index, packed, outputs)])
+                receipt = self.RECEIPT(self, self._held.add((delivery, index, index + 1), sent, [packed], outputs))
+            else:
+                receipt = self.RECEIPT(self, [self._ack_sender.complete_with(delivery, index, packed, outputs)])
+            self._unsettled.receipts[delivery, index] = receipt
+            return receipt
 
     def started(self, message: BaseMessage) -> AckReceipt:
         """Report that a job has started, which changes its status to `"running"`, and return a receipt."""
@@ -278,15 +311,14 @@ class Consumer(SyncMethods, BaseConsumer[Message, AckReceipt], Closing):
 
         Returns a receipt. Raises `InvalidArgument` if `fraction` is out of range.
         """
-        if not isinstance(text, str):
-            raise InvalidArgument(f"text is {shown(text)}", "give a string")
+        text = checked_text(text, "text", 500)
         if not isinstance(fraction, (int, float)) or isinstance(fraction, bool) or not 0 <= fraction <= 1:
             raise InvalidArgument(f"fraction is {fraction!r}", "give a number from 0 to 1")
-        return self._report(message, "job_progress", {"progress": float(fraction), "text": text[:500]})
+        return self._report(message, "job_progress", {"progress": float(fraction), "text": text})
 
     def log(self, message: BaseMessage, *lines: str) -> AckReceipt:
         """Add lines to a job's log, which keeps the latest 1,000 lines, up to 64 KiB. Returns a receipt."""
-        return self._report(message, "job_log", {"lines": list(lines)})
+        return self._report(message, "job_log", {"lines": [checked_text(it, "one of the lines", None) for it in lines]})
 
     def complete_many(self, messages: Sequence[BaseMessage], results: Sequence[Any]) -> AckReceipt:
         """Acknowledge several jobs, store one result for each, and return one receipt.
@@ -312,11 +344,15 @@ class Consumer(SyncMethods, BaseConsumer[Message, AckReceipt], Closing):
         This applies to all messages that were delivered together.
         """
         self._check()
-        lease_ms = duration_ms(duration, "duration")
+        lease_ms = checked_ms(duration, "duration")
         with self._lock:
             return self.RECEIPT(self, [self._ack_sender.extend(message._delivery, lease_ms)])
 
     # -- the end ---------------------------------------------------------------------------------------------------
+
+    def settle_until(self, ready: Callable[[], object], timeout_s: float | None) -> bool:
+        """Send the collected acks, and wait up to `timeout_s` until `ready()`. For internal use."""
+        return self._run(self._settle_until(ready, timeout_s))
 
     def flush(self, timeout: Duration | None = None) -> None:
         """Wait until all acks and other settlements so far are durable.
@@ -334,7 +370,8 @@ class Consumer(SyncMethods, BaseConsumer[Message, AckReceipt], Closing):
         """Give back the prefetched messages, flush, and close the consumer.
 
         Received messages that you have not settled stay leased until their lease ends or the client is closed. But if
-        an exception is being handled, the message in hand has failed, unless the cause is Ctrl-C, a cancellation or the
-        broker. This raises the errors of `flush`, but the consumer is closed in any case.
+        an exception is being handled, the message in hand has failed, unless the cause is Ctrl-C, a cancellation, the
+        broker, the consumer's own queue, or a closed stdout or stderr. This raises the errors of `flush`, but the
+        consumer is closed in any case.
         """
         return self._run(self._close())

@@ -9,7 +9,7 @@ import logging
 import sys
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from typing import Final
 
 from ...common.errors import PenstockError
 from ..connection.alarm import Alarm
@@ -17,9 +17,12 @@ from ..connection.steps import Steps, Wait
 from . import at_exit
 from .ack_batcher import Settlement
 from .ack_sender import AckSender, nack_args
+from .blame import may_be_fault_of_message
 from .delivery import Delivery
-from .refusals import LOOK_MS, Blame
-from .tracked_sends import Outputs, Refusal, TrackedBatch
+from .prefetch import Prefetcher
+from .refusals import LOOK_MS
+from .tracked_batch import Refusal, TrackedBatch
+from .tracked_sends import Outputs, Receiver
 
 HELD_MAX: Final = 10_000  # With this many held acks, a consumer hands over no further messages.
 UNWATCHED_MS: Final = 50  # This replaces LOOK_MS if the application has no receipt for a refused message.
@@ -36,18 +39,12 @@ class Hold:
     To a receipt, it stands for the `settlements` that it will become. `atomic` has the `outputs` of `complete`.
     """
 
-    __slots__ = ("atomic", "delivery", "end", "first", "outputs", "owner", "results", "settlements")
+    __slots__ = ("atomic", "delivery", "end", "first", "outputs", "results", "settlements")
 
     def __init__(
-        self,
-        owner: HeldAcks,
-        delivery: Delivery,
-        first: int,
-        end: int,
-        outputs: Outputs,
-        results: Sequence[bytes] | None,
+        self, delivery: Delivery, first: int, end: int, outputs: Outputs, results: Sequence[bytes] | None
     ) -> None:
-        self.owner, self.delivery = owner, delivery
+        self.delivery = delivery
         self.first, self.end = first, end
         self.outputs, self.results = outputs, results
         self.atomic: Mapping[str, Sequence[bytes]] | None = None
@@ -57,37 +54,6 @@ class Hold:
     def done(self) -> bool:
         return bool(self.settlements) and all(each.done for each in self.settlements)
 
-    def check(self) -> bool:
-        """Return whether the call may be sent. If not, arrange for it to be checked again."""
-        outputs = self.outputs
-        if (pending := outputs.find_pending(self.owner.consumer._sources)) is not None:
-            pending.holds.append(self)
-            return False
-        for share in outputs.shares:
-            if share.tracked.parts:
-                refusal = next(outputs.find_refusals(), None)
-                if refusal is not None:
-                    self.owner.put_aside(self, refusal.share.tracked)
-                return refusal is None
-        return True
-
-
-def wake(tracked: TrackedBatch) -> None:
-    """Send the acks that no longer have to wait, now that there is news about this batch."""
-    holds, tracked.holds = tracked.holds, []
-    runs: list[list[Hold]] = []
-    last = None
-    for hold in filter(Hold.check, holds):
-        if last and last.delivery is hold.delivery and last.end == hold.first and last.results is hold.results is None:
-            runs[-1].append(hold)
-        else:
-            runs.append([hold])
-        last = hold
-    for run in runs:
-        run[0].owner.carry_out(run)
-    for run in runs:
-        run[0].owner.sender.push_if_due()
-
 
 class HeldAcks:
     """The held calls of one consumer, whose leases it keeps renewing.
@@ -96,16 +62,18 @@ class HeldAcks:
     out, for the next `flush`.
     """
 
-    def __init__(self, consumer: Any) -> None:
-        self.consumer = consumer
-        self.sender: AckSender = consumer._ack_sender
-        self.connection = self.sender.connection
+    def __init__(self, consumer: Receiver, prefetcher: Prefetcher, sender: AckSender) -> None:
+        self.consumer, self.prefetcher, self.sender = consumer, prefetcher, sender
+        self.connection = sender.connection
         self.count, self.limit = 0, HELD_MAX
         self.error: PenstockError | None = None
         self._holds: dict[Hold, None] = {}
         self._refused: list[Hold] = []
+        self._pending: dict[TrackedBatch, list[Hold]] = {}  # The calls that wait for news about each batch.
         # Python sets `last_value` if the program is exiting with an exception.
-        self._alarm = Alarm(self.connection, lambda: self._decide(self._is_exiting and hasattr(sys, "last_value")))
+        self._alarm = Alarm(
+            self.connection, lambda: self.decide(vars(sys).get("last_value") if self._is_exiting else None)
+        )
         self._is_exiting = False
 
     def add(
@@ -123,19 +91,55 @@ class HeldAcks:
             if not delivery.held:
                 at_exit.unfinished.add(self)
                 self.connection.log_outages()
-                self.consumer._prefetcher.start_renewing()
-            hold = Hold(self, delivery, start, stop, outputs, results and results[start - first : stop - first])
+                self.prefetcher.start_renewing()
+            hold = Hold(delivery, start, stop, outputs, results and results[start - first : stop - first])
             hold.atomic = atomic
             self._holds[hold] = None
             self.count += stop - start
             missing -= stop - start
             delivery.held += 1
             found.append(hold)
-            if hold.check():
+            if self._check(hold):
                 self.carry_out([hold])
         if missing:
             found.append(_make_failure(delivery, delivery.why_lost(first)))
         return found
+
+    def _check(self, hold: Hold) -> bool:
+        """Return whether a call may be sent. If not, arrange for it to be checked again."""
+        outputs = hold.outputs
+        if (pending := outputs.find_pending(self.consumer)) is not None:
+            if pending not in self._pending:
+                self._pending[pending] = []
+                pending.listeners.append(self._wake)
+            self._pending[pending].append(hold)
+            return False
+        for share in outputs.shares:
+            if share.tracked.parts:
+                refusal = next(outputs.find_refusals(), None)
+                if refusal is not None:
+                    self.put_aside(hold, refusal.share.tracked)
+                return refusal is None
+        return True
+
+    def _wake(self, tracked: TrackedBatch) -> None:
+        """Send the acks that no longer have to wait, now that there is news about this batch."""
+        runs: list[list[Hold]] = []
+        last = None
+        for hold in filter(self._check, self._pending.pop(tracked)):
+            if (
+                last
+                and last.delivery is hold.delivery
+                and last.end == hold.first
+                and last.results is hold.results is None
+            ):
+                runs[-1].append(hold)
+            else:
+                runs.append([hold])
+            last = hold
+        for run in runs:
+            self.carry_out(run)
+        self.sender.push_if_due()
 
     def carry_out(self, run: list[Hold]) -> None:
         """Pass one completion, or the acks of consecutive messages, to the sender."""
@@ -155,7 +159,7 @@ class HeldAcks:
         delivery = run[0].delivery
         delivery.held -= len(run)
         if not delivery.held and not delivery.left:
-            self.consumer.drop(delivery)
+            self.prefetcher.drop(delivery)
         self.count -= run[-1].end - run[0].first
         if not self.count:
             self.limit = HELD_MAX
@@ -185,13 +189,13 @@ class HeldAcks:
         yield Wait(lambda: has_room() or self.consumer._stopped or self.consumer.closed, timeout_s)
         return has_room()
 
-    def finish(self, has_crashed: bool) -> Steps[None]:
+    def finish(self, crash: BaseException | None) -> Steps[None]:
         """Give the sends one last try, and then settle all held messages."""
         with self.connection.lock:
             self.hasten(is_final=True)
         yield Wait(lambda: len(self._holds) == len(self._refused))
         with self.connection.lock:
-            self._decide(has_crashed)
+            self.decide(crash)
 
     # -- final refusals --------------------------------------------------------------------------------------------
 
@@ -200,21 +204,26 @@ class HeldAcks:
         self._refused.append(hold)
         self._alarm.set(LOOK_MS if refused.is_asked or refused.is_kept() else UNWATCHED_MS)
 
-    def _decide(self, has_crashed: bool) -> None:
-        """Settle the messages that were put aside. An ack stands if the program saw the refusal and carried on."""
+    def decide(self, crash: BaseException | None) -> None:
+        """Settle the messages that were put aside. An ack stands if the program saw the refusal and did not crash."""
         refused, self._refused = self._refused, []
+
+        def is_blamed(refusal: Refusal) -> bool:
+            # Closing a producer at the end of many inputs merely cuts their wait short.
+            return refusal.blames_input or ((refusal.is_told or len(refused) == 1) and self._has_caused(refusal, crash))
+
         inputs = Counter[Refusal]()  # How many messages each refused output may belong to.
         for hold in self._holds if refused else ():
-            inputs.update(each for each in hold.outputs.find_refusals() if each.blame is Blame.INPUT)
+            inputs.update(filter(is_blamed, hold.outputs.find_refusals()))
         returned, suspects = dict[str, list[Hold]](), dict[Delivery, None]()
         for hold in refused:
-            unseen = [each for each in hold.outputs.find_refusals() if has_crashed or not each.share.is_told]
+            unseen = [each for each in hold.outputs.find_refusals() if crash is not None or not each.is_told]
             if not unseen:
                 self.carry_out([hold])
                 continue
-            cause = min(unseen, key=lambda each: (each.blame is Blame.NOBODY, inputs[each]))
+            cause = min(unseen, key=lambda each: (each not in inputs, inputs[each]))
             delivery, self.error = hold.delivery, cause.error
-            if cause.blame is Blame.NOBODY:
+            if cause not in inputs:
                 fate = RELEASED
                 if self.connection.stands and not delivery.lost_why:  # Otherwise the end of the lease returns them.
                     self.sender._gather("release", delivery, hold.first, hold.end, {}, None)
@@ -235,12 +244,17 @@ class HeldAcks:
             name = f"{delivery.queue}/{delivery.offset_of(holds[0].first)}"
             log.warning("message %s%s %s", name, f" (and {others} more)" if others else "", reason)
 
+    def _has_caused(self, refusal: Refusal, crash: BaseException | None) -> bool:
+        """Return whether the program has crashed of a refusal, and would do so again with the same input."""
+        is_same = isinstance(crash, PenstockError) and crash.message == refusal.error.message and not crash.retryable
+        return is_same and not self.consumer._stopped and may_be_fault_of_message(refusal.error, self.consumer.queues)
+
     def _is_only_input(self, hold: Hold, refusal: Refusal) -> bool:
         """Return whether an output that no other ack waits for was certainly sent for the message of this ack."""
         if hold.end - hold.first > 1 or hold.delivery.take_of(hold.first)[3] > 1:
             return False
         # Another task may have sent it for a message that is still in hand.
-        return refusal.caller == hold.outputs.caller or not self.consumer._prefetcher._in_hand
+        return refusal.caller == hold.outputs.caller or not self.prefetcher._in_hand
 
     # -- for the exit handler --------------------------------------------------------------------------------------
 
@@ -255,8 +269,9 @@ class HeldAcks:
     def loss(self) -> str:
         if not self.count:
             return ""
+        queues = ", ".join(self.consumer.queues)
         return (
-            f"{self.count} messages of {self.consumer.queue!r} will be delivered again: the program ended before the "
+            f"{self.count} messages of {queues!r} will be delivered again: the program ended before the "
             "messages that it sent for them were confirmed; close the consumer before exiting to wait for that"
         )
 

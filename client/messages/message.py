@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Sequence
 from contextlib import AbstractContextManager, nullcontext
 from typing import TYPE_CHECKING, Any
@@ -9,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from ...common.errors import InvalidArgument
 from ...protocol import values
 from ...protocol.headers import FROM_PARENTS, KEY, client_header, of_users
+from ..types.guesses import correct_guesses
 from ..types.headers import Header
 from .delivery import Delivery, Span
 
@@ -16,6 +18,7 @@ if TYPE_CHECKING:
     from ..tracing import Tracing
 
 
+@correct_guesses(nak="message.nack()")
 class BaseMessage:
     """The body and properties that all message classes share."""
 
@@ -36,6 +39,13 @@ class BaseMessage:
         if FROM_PARENTS in self.all_headers:
             raise InvalidArgument(f"job {self.id} has the results of other jobs as arguments", "run it in a pool")
         return values.unpack(self.body)
+
+    def json(self) -> Any:
+        """Parse the body as JSON, whatever its content type, and return the value.
+
+        Raises `ValueError` if the body is not JSON. For the arguments of a job, use `arguments`.
+        """
+        return json.loads(self.body)
 
     @property
     def queue(self) -> str:

@@ -31,7 +31,7 @@ from .ack_sender import AckSender
 from .delivery import Delivery, DeliveryOwner
 from .message import BaseMessage
 from .pace import AHEAD_MS, HELD_UP, LOOK_MS, Pace
-from .tracked_sends import SendTracker
+from .tracked_sends import SendTracker, Trail
 
 PARK_MS = 20_000  # how long the broker may hold a pull that finds no message
 PAUSE_MS = 200  # the pause before the next pull if the broker answered immediately with no messages
@@ -235,6 +235,18 @@ class Prefetcher:
     def _in_hand(self) -> int:
         """The number of messages that the application has received but not settled."""
         return sum(max(0, each.taken + each.left - len(each.settled)) for each in self.open.values())
+
+    def find_oldest(self, trail: Trail | None) -> int | None:
+        """Return the tracker's clock at the oldest receive, by this trail or any, whose message is still in hand."""
+        clocks = []
+        for delivery in self.open.values():
+            index = -1
+            while delivery.takes and (index := delivery.settled.find(0, index + 1, delivery.taken)) >= 0:
+                _, clock, receiver, _ = delivery.take_of(index)
+                if trail in (None, receiver):
+                    clocks.append(clock)
+                    break
+        return min(clocks, default=None)
 
     def close(self) -> None:
         """Stop prefetching, and release the buffered messages. Messages that arrive later are released by `_pulled`."""

@@ -3,15 +3,17 @@
 `send` adds a message to the open batch, and `Batcher` decides when to send it. A batch is one `append` request, which
 the broker accepts or refuses as a whole. A message's receipt refers to its batch, and knows the offset once the batch
 is answered. `flush` and `close` raise any refusal that no receipt has reported, and the log gets it too. If
-an ack depends on a refused batch, a `Backlog` repeats the batch.
+the client has a consumer, batches leave through their queue's `Lane`, which repeats the batches that acks depend on.
 """
 
 from __future__ import annotations
 
+import json
 import logging
+import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cached_property, partial
-from typing import Any, Generic, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack
 
 from ...common.errors import Closed, InvalidArgument, PenstockError, TooLarge, shown
 from ...common.units import Duration, duration_ms, size_bytes
@@ -25,18 +27,20 @@ from ..connection.sync_methods import SyncMethods
 from ..large.stubs import with_stubs
 from ..session.request import Request
 from ..types.checks import as_bytes, several
+from ..types.guesses import correct_guesses
 from ..types.headers import Header, Headers, many_headers, one_header, with_own, with_own_each
 from ..types.message_options import BatchOptions, Properties, SendOptions, Shape, pack_batch, pack_properties
 from ..types.queues import has_room
 from . import at_exit
-from .backlog import Backlog
 from .batcher import BATCH_BYTES, BATCH_MAX, MESSAGE_OVERHEAD, Batch, Batcher
-from .held_acks import wake
 from .in_order import PART_MAX, InOrder, Sent, args_of, parts
 from .leaving import unless_abandoned
 from .receipt import BaseReceipt, Receipt, timed_out
-from .refusals import LOOK_MS, REFUSED_MAX, WARN_MS, Part, Refusals
-from .tracked_sends import TrackedBatch
+from .refusals import LOOK_MS, REFUSED_MAX, SENDER, WARN_MS, Refusals, find_sender
+from .tracked_batch import TrackedBatch
+
+if TYPE_CHECKING:
+    from .lane import Lane
 
 R = TypeVar("R", bound=BaseReceipt)
 
@@ -44,6 +48,8 @@ NEVER_MS = 2**62
 CLOSE = "close the producer before exiting to get errors as exceptions"
 NO_ARGS: Mapping[str, Any] = {}
 NOT_STORED: Mapping[str, Any] = {"offset": -1, "index": 0}
+
+_get_sender = SENDER.get
 
 log = logging.getLogger("penstock")
 
@@ -54,6 +60,26 @@ class OneOptions(SendOptions, total=False):
     once: str
 
 
+def _append(
+    connection: BaseConnection, queue: str, batch: Batch, first: int, count: int, then: Callable[[Request], None]
+) -> None:
+    """Send `count` messages of a batch from the index `first` on."""
+    bodies, properties = batch.bodies, NO_ARGS if batch.shape is None else batch.properties()
+    headers = None if batch.headers is None else batch.all_headers()
+    if count < len(bodies):
+        bodies, headers = bodies[first : first + count], headers and headers[first : first + count]
+        properties = args_of(properties, range(first, first + count))
+    if batch.span is None:
+        payload = wire.pack_payload(bodies, headers)
+    else:
+        payload = batch.span.pack(bodies, headers, size_max=connection.session.max_message)
+    request = Request("append", {"queue": queue, "count": count, **properties}, payload, then=then)
+    if connection.is_impatient:
+        connection.limit(request)
+    connection.ask(request)
+
+
+@correct_guesses(publish="producer.send(body) or producer.send_json(value)")
 class BaseProducer(Generic[R]):
     """The base class of `Producer` and `AsyncProducer`."""
 
@@ -87,10 +113,19 @@ class BaseProducer(Generic[R]):
         at_exit.register()
 
     @cached_property
-    def _backlog(self) -> Backlog:
-        tracker = self._connection.tracker
-        backlog: Backlog = tracker.backlogs.setdefault(self.queue, Backlog(self._connection, tracker, self.queue))
-        return backlog
+    def _lane(self) -> Lane:
+        from .lane import Lane
+
+        connection, tracker = self.connection, self.connection.tracker
+        assert tracker is not None
+        if (lane := tracker.lanes.get(self.queue)) is None:
+            lane = tracker.lanes[self.queue] = Lane(
+                connection, tracker, self.queue, partial(_append, connection, self.queue)
+            )
+        return lane
+
+    def _identify(self) -> int:
+        return threading.get_ident()
 
     @cached_property
     def _log_alarm(self) -> Alarm:
@@ -126,11 +161,8 @@ class BaseProducer(Generic[R]):
         """Return a warning about unanswered or refused messages, or `""`. For internal use when the program exits."""
         if count := self._unanswered():
             return f"{count} messages for {self.queue!r} may be lost: the program exited before their replies; {CLOSE}"
-        try:
-            self._refused.raise_first()
-        except PenstockError as error:
-            return f"messages for {self.queue!r} were refused: {error}; {CLOSE}"
-        return ""
+        error, _ = self._refused.take_error(is_closing=True)
+        return "" if error is None else f"messages for {self.queue!r} were refused: {error}; {CLOSE}"
 
     def _unanswered(self) -> int:
         with self._lock:
@@ -139,11 +171,8 @@ class BaseProducer(Generic[R]):
 
     # -- steps -----------------------------------------------------------------------------------------------------
 
-    def send_packed(self, bodies: list[bytes], headers: Headers, args: Mapping[str, Any] = NO_ARGS) -> Steps[R]:
-        """Send a batch that is already validated and may have `penstock-` headers.
-
-        This generator is for internal use.
-        """
+    def _send_packed(self, bodies: list[bytes], headers: Headers, args: Mapping[str, Any] = NO_ARGS) -> Steps[R]:
+        """Send a batch that is already validated and may have `penstock-` headers."""
 
         def send(bodies: list[bytes]) -> Steps[R]:
             batch = Batch(Shape(args) if args else None)
@@ -183,7 +212,7 @@ class BaseProducer(Generic[R]):
             yield Wait(self._has_room)
 
     def _has_room(self) -> bool:
-        if not self._batcher.is_crowded and not (self._batcher.parked and self._backlog.is_heavy):
+        if not self._batcher.is_crowded and not (self._batcher.parked and self._lane.backlog.is_heavy):
             return True
         # A service that was told to stop has to reach the end of its loop.
         tracker = self._connection.tracker
@@ -205,9 +234,11 @@ class BaseProducer(Generic[R]):
         if not (yield Wait(lambda: all(batch.done for batch in batches), timeout_s)):
             raise timed_out(f"the replies for {self._name()}", timeout_s)
         with self._lock:
-            if self._refused.batches and self._connection.tracker is not None:
-                self._connection.tracker.note_raised(self, is_closing)
-            self._refused.raise_first()
+            error, refused = self._refused.take_error(is_closing)
+            if error is not None:
+                if (tracker := self.connection.tracker) is not None:
+                    tracker.note_raised(self, error, refused, is_closing)
+                raise error
 
     def _close(self) -> Steps[None]:
         if self._dead is not None:
@@ -215,10 +246,6 @@ class BaseProducer(Generic[R]):
         try:
             if self._connection.dead is None:
                 yield from unless_abandoned(self._connection, self._flush(None, is_closing=True))
-        except PenstockError as error:
-            if self._connection.tracker is not None:
-                self._connection.tracker.closing_error = error
-            raise
         finally:
             self._dead = Closed(f"{self._name()} is closed", "create a new one")
             at_exit.unfinished.discard(self)
@@ -244,11 +271,20 @@ class BaseProducer(Generic[R]):
                 batch.times.append(time_ms)
             make_receipt = self._receipt  # `self._receipt(...)` would use Python's slower lookup for method calls
             receipt = make_receipt(self, batch, index)
+            if _get_sender().batch is not batch:
+                self._note_sender(batch)
             if self._connection.tracker is not None and not self._waits_later:
-                self._connection.tracker.note_send(self, batch, index, receipt)
+                self._connection.tracker.note_send(
+                    batch.tracked or TrackedBatch(batch, self, self._lane), index, receipt
+                )
             if batch.full or index == 0 or self._linger_ms:
                 self._added(index)
             return receipt
+
+    def _note_sender(self, batch: Batch) -> None:
+        sender = find_sender(self._identify())
+        sender.batch = batch
+        batch.senders.append(sender)
 
     def _send_alone(self, body: bytes, header: Header, properties: Properties, once: str | None) -> R:
         """Send a message in a batch of its own, because the broker applies `id` and `once` checks to a whole batch."""
@@ -307,8 +343,14 @@ class BaseProducer(Generic[R]):
             at_exit.unfinished.add(self)
             batch.span = None if self._tracing is None else self._tracing.send(self.queue)
             receipt = self.RECEIPT(self, batch, 0)
-            if self._connection.tracker is not None and not batch.is_checked:
-                self._connection.tracker.note_send(self, batch, 0, receipt).is_atomic = True
+            batch.is_one_send, tracker = True, self.connection.tracker
+            if not batch.is_checked:
+                self._note_sender(batch)
+                if tracker is not None:
+                    batch.bodies = [*batch.bodies]  # The caller may reuse its list while the batch waits.
+                    tracker.note_send(TrackedBatch(batch, self, self._lane), 0, receipt)
+            elif tracker is not None and "jobs" not in batch.properties() and self._lane.is_busy:
+                TrackedBatch(batch, self, self._lane)  # `send_all` must not overtake earlier sends.
             self._send(batch)
             if self._batcher.is_crowded or self._batcher.parked:
                 self._wait_for_room()
@@ -348,41 +390,26 @@ class BaseProducer(Generic[R]):
             self.due_ms = due_ms
             self._connection.hurry(due_ms)
 
+    def _end_linger(self, batch: Batch) -> None:
+        if self._linger_ms:
+            batch.born_ms -= self._linger_ms
+            self._send_if_due()
+
     def _send(self, batch: Batch) -> None:
-        if batch.tracked is not None and self._backlog.batches:
-            self._batcher.sent(batch)
-            self._backlog.add_unsent(batch.tracked)
+        self._batcher.sent(batch)
+        if batch.tracked is not None:
+            batch.tracked.lane.add(batch.tracked)
         else:
             count = len(batch.bodies)
-            self._append(batch, 0, count, partial(self._answered, batch, count))
-
-    def _append(self, batch: Batch, first: int, count: int, then: Callable[[Request], None]) -> None:
-        """Send `count` messages of a batch from the index `first` on."""
-        bodies, properties = batch.bodies, NO_ARGS if batch.shape is None else batch.properties()
-        headers = None if batch.headers is None else batch.all_headers()
-        if batch.sent and count < len(bodies):
-            bodies, headers = bodies[first : first + count], headers and headers[first : first + count]
-            properties = args_of(properties, range(first, first + count))
-        if batch.span is None:
-            payload = wire.pack_payload(bodies, headers)
-        else:
-            payload = batch.span.pack(bodies, headers, size_max=self._connection.session.max_message)
-        if not batch.sent:
-            self._batcher.sent(batch)
-        request = Request("append", {"queue": self.queue, "count": count, **properties}, payload, then=then)
-        if self._connection.is_impatient:
-            self._connection.limit(request)
-        self._connection.ask(request)
+            _append(self._connection, self.queue, batch, 0, count, partial(self._answered, batch, count))
 
     def _answered(self, batch: Batch, count: int, request: Request) -> None:
-        error = request.error
-        if error is None or batch.tracked is None:
-            self._end(batch, request.body if error is None else NOT_STORED, error, count)
-        elif not self._backlog.add_refused(batch.tracked, error):
-            batch.tracked.parts.append(Part(0, count, -1, error))
-            self._end_in_parts(batch.tracked)
+        self._end(batch, request.body if request.error is None else NOT_STORED, request.error, count)
 
-    def _end_in_parts(self, tracked: TrackedBatch) -> None:
+    def _park(self, batch: Batch) -> None:
+        self._batcher.park(batch)
+
+    def _finish(self, tracked: TrackedBatch) -> None:
         refused = [part for part in tracked.parts if part.error is not None]
         count = sum(part.end - part.first for part in refused)
         self._end(tracked.batch, tracked.batch.answer or NOT_STORED, refused[0].error if refused else None, count)
@@ -395,10 +422,10 @@ class BaseProducer(Generic[R]):
         if error is not None:
             self._refused.add(batch, refused, is_logged=not (batch.is_checked or self._waits_later))
             self._log_alarm.set(max(LOOK_MS, self._warn_ms - self._connection.now_ms()))
-        if (tracked := batch.tracked) is not None:
-            if not tracked.parts:  # Break the cycles of references, so that the memory is freed at once.
+        else:  # Break the cycles of references, so that the memory is freed at once.
+            batch.senders.clear()
+            if (tracked := batch.tracked) is not None and not tracked.parts:
                 batch.tracked, tracked.shares = None, []
-            wake(tracked)
         if self._batcher.open is not None:
             self._send_if_due()
         elif not self._batcher.in_flight and not self._refused.batches:
@@ -492,6 +519,27 @@ class Producer(SyncMethods, BaseProducer[Receipt], Closing):
             shape = properties.shape
         return self._gather(body, header, shape, 0 if properties is None else properties.time_ms)
 
+    def send_json(
+        self,
+        value: Any,
+        headers: Mapping[str, Any] | None = None,
+        key: str | None = None,
+        **options: Unpack[OneOptions],
+    ) -> Receipt:
+        """Send a value as JSON, with the header `content-type`, and return a receipt. `Message.json` reads it.
+
+        `headers`, `key` and `options` are as for `send`. Raises `InvalidArgument` if JSON cannot represent `value`.
+        """
+        try:
+            body = json.dumps(value, allow_nan=False, ensure_ascii=False, separators=(",", ":"))
+        except (TypeError, ValueError, RecursionError) as error:
+            raise InvalidArgument(
+                f"the value cannot be sent as JSON: {error}",
+                'use dictionaries, lists, strings, finite numbers, booleans and None, such as {"day": str(day)}',
+            ) from None
+        headers = {"content-type": "application/json", **(one_header(headers, None) or {})}
+        return Producer.send(self, body.encode(errors="backslashreplace"), headers, key, **options)
+
     def send_many(
         self,
         bodies: Iterable[bytes],
@@ -506,7 +554,8 @@ class Producer(SyncMethods, BaseProducer[Receipt], Closing):
             headers: A dictionary or `None` for each message.
             key: The ordering key of all the messages.
             **options: The `SendOptions` for all messages, except `id`. `ids`, `delays` and `dues` take one value for
-                each message. One id that is taken refuses the whole batch.
+                each message. One id that is taken refuses the whole batch. But if an ack waits for the batch, and you
+                have neither kept its receipt nor been given the refusal, the other messages are stored.
 
         Raises:
             InvalidArgument: The batch is empty, or an option is invalid.
@@ -558,6 +607,10 @@ class Producer(SyncMethods, BaseProducer[Receipt], Closing):
         """
         return self._run(self._send_all(bodies, headers, key, once, timeout, options))
 
+    def send_packed(self, bodies: list[bytes], headers: Headers, args: Mapping[str, Any] = NO_ARGS) -> Receipt:
+        """Send `bodies` with validated `headers` and request `args` as one batch. For internal use."""
+        return self._run(self._send_packed(bodies, headers, args))
+
     def can_send(self, messages: int = 1) -> bool:
         """Ask the broker whether the queue's limits allow this many more messages, and return the answer.
 
@@ -574,7 +627,8 @@ class Producer(SyncMethods, BaseProducer[Receipt], Closing):
         Raises:
             Timeout: The broker did not confirm in time.
             PenstockError: The first refusal that no receipt has raised, such as `QueueFull`. Its hint says how many
-                messages were refused.
+                messages were refused. Each thread or task also gets the refusals of its own messages, even if another
+                one has already been given them.
         """
         return self._run(self._flush(timeout))
 

@@ -11,7 +11,7 @@ from ..connection.steps import Deadline, Steps, Wait
 from .ack_batcher import Settlement
 from .batcher import Batch
 from .held_acks import Hold
-from .tracked_sends import TrackedBatch
+from .refusals import note_seen
 
 
 class BatchSender(Protocol):
@@ -24,7 +24,7 @@ class BatchSender(Protocol):
 class Settler(Protocol):
     """The interface that a receipt needs from its consumer."""
 
-    def settle_until(self, ready: Callable[[], object], timeout_s: float | None) -> Steps[bool]:
+    def _settle_until(self, ready: Callable[[], object], timeout_s: float | None) -> Steps[bool]:
         """Send the collected acks and other settlements now, and wait until `ready()`."""
 
 
@@ -41,7 +41,7 @@ class BaseReceipt:
     def done(self) -> bool:
         """Return whether the broker has answered. If so, `wait` returns or raises immediately."""
         tracked = self._batch.tracked
-        if tracked is not None and not tracked.is_asked and tracked.backlog.batches:
+        if tracked is not None and not tracked.is_asked and tracked.lane.is_repeating:
             with self._producer._lock:
                 tracked.hasten(is_final=True)
         return self._batch.done
@@ -56,8 +56,7 @@ class BaseReceipt:
         """The index of the broker's log entry that stores the batch, once the batch is durable."""
         return self._batch.log_index
 
-    def result(self, timeout: Duration | None = None) -> Steps[int]:
-        """Return the generator that implements `wait`. For internal use; call `wait` instead."""
+    def _wait(self, timeout: Duration | None = None) -> Steps[int]:
         if not self._batch.done:
             timeout_s = None if timeout is None else Deadline(timeout).timeout_s
             if (tracked := self._batch.tracked) is not None:
@@ -75,12 +74,13 @@ class BaseReceipt:
             return batch.offset + self._index
         if isinstance(outcome := self._read(), int):
             return outcome
-        batch.error_seen = True
+        with self._producer._lock:
+            note_seen(batch)
         raise outcome
 
     def _read(self) -> int | PenstockError:
         batch = self._batch
-        tracked: TrackedBatch | None = batch.tracked
+        tracked = batch.tracked
         if tracked is not None and tracked.parts:
             return tracked.tell(self._index)
         return batch.error or batch.offset + self._index
@@ -104,14 +104,18 @@ class Receipt(BaseReceipt):
         """
         if self._batch.done:
             return self._answer()
-        offset: int = self._producer._run(self.result(timeout))
+        offset: int = self._producer._run(self._wait(timeout))
         return offset
+
+    def result(self, timeout: Duration | None = None) -> int:
+        """Do the same as `wait`, with the same `timeout`, under the name that jobs and futures use."""
+        return self.wait(timeout)
 
 
 class BaseAckReceipt:
     """The base class of `AckReceipt` and `AsyncAckReceipt`."""
 
-    __slots__ = ("_consumer", "_settlements")
+    __slots__ = ("__weakref__", "_consumer", "_settlements")
 
     def __init__(self, consumer: Settler, settlements: Sequence[Settlement | Hold]) -> None:
         self._consumer: Any = consumer
@@ -121,11 +125,10 @@ class BaseAckReceipt:
         """Return whether the broker has answered. If so, `wait` returns or raises immediately."""
         return all(settlement.done for settlement in self._settlements)
 
-    def settled(self, timeout: Duration | None = None) -> Steps[None]:
-        """Return the generator that implements `wait`. For internal use; call `wait` instead."""
+    def _wait(self, timeout: Duration | None) -> Steps[None]:
         if not self.done():
             timeout_s = Deadline(timeout).timeout_s
-            if not (yield from self._consumer.settle_until(self.done, timeout_s)):
+            if not (yield from self._consumer._settle_until(self.done, timeout_s)):
                 raise timed_out("the acknowledgement", timeout_s)
         error: PenstockError | None = None
         for each in self._settlements:
@@ -154,7 +157,11 @@ class AckReceipt(BaseAckReceipt):
                 `retry_for`. The ack is then not carried out.
             Timeout: The broker did not confirm in time.
         """
-        return self._consumer._run(self.settled(timeout))  # type: ignore[no-any-return]  # whichever shell that is
+        return self._consumer._run(self._wait(timeout))  # type: ignore[no-any-return]  # whichever shell that is
+
+    def settled(self, timeout: Duration | None = None) -> None:
+        """Do the same as `wait`, with the same `timeout`."""
+        return self.wait(timeout)
 
 
 def timed_out(what: str, timeout_s: float | None) -> Timeout:

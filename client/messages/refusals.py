@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from enum import Enum
-from typing import NamedTuple
+import itertools
+from contextvars import ContextVar
+from typing import Final
 
 from ...common.errors import PenstockError
 from .batcher import Batch
@@ -13,21 +14,34 @@ LOOK_MS = 1_000  # the time that the application has to look at a refusal
 WARN_MS = 60_000  # the time between two warnings about the same trouble
 
 
-class Blame(Enum):
-    """Whose fault a refusal is. The input is the received message for which the refused message was sent."""
-
-    NOBODY = "nobody"
-    INPUT = "input"
+_numbers = itertools.count()
 
 
-class Part(NamedTuple):
-    """The outcome of the messages at the indexes [first, end) of a batch that was not accepted at once."""
+class Sender:
+    """A thread or asyncio task that sends. A task that it starts, as `wait_for` does, can flush on its behalf."""
 
-    first: int
-    end: int
-    offset: int
-    error: PenstockError | None = None
-    blame: Blame = Blame.NOBODY
+    __slots__ = ("batch", "ident", "number", "refused")
+
+    def __init__(self, ident: int) -> None:
+        self.ident, self.number = ident, next(_numbers)  # Unlike the identity, the number is never reused.
+        self.batch: Batch | None = None  # The latest batch to which the sender has added a message.
+        self.refused: dict[Batch, tuple[Refusals, PenstockError]] = {}  # The refusals that it has not been given.
+
+
+SENDER: Final = ContextVar("penstock_sender", default=Sender(0))  # noqa: B039  # The default never sends.
+
+
+def find_sender(ident: int) -> Sender:
+    """Return the sender for the calling thread or task, which has this identity."""
+    if (sender := SENDER.get()).ident != ident:
+        SENDER.set(sender := Sender(ident))
+    return sender
+
+
+def note_seen(batch: Batch) -> None:
+    """Note that a receipt has raised the refusal of a batch."""
+    batch.error_seen = True
+    (batch.senders[0] if len(batch.senders) == 1 else SENDER.get()).refused.pop(batch, None)
 
 
 class Refusals:
@@ -45,6 +59,7 @@ class Refusals:
     def add(self, batch: Batch, count: int, is_logged: bool = False) -> None:
         """Record that `count` messages of a batch were refused. With `is_logged`, `describe_new` includes them."""
         batch.size = count
+        self._note_for_senders(batch)
         self.batches = [each for each in self.batches if not each.error_seen]
         if len(self.batches) < REFUSED_MAX:
             self.batches.append(batch)
@@ -55,6 +70,16 @@ class Refusals:
             if len(self._unlogged) > REFUSED_MAX:
                 self._more_unlogged += self._unlogged.pop(0).size
 
+    def _note_for_senders(self, batch: Batch) -> None:
+        shares = () if batch.tracked is None else batch.tracked.shares
+        errors = {each.sender: each.error for share in shares for each in share.find_refusals()}
+        batch.senders = [*dict.fromkeys(batch.senders)]
+        for sender in batch.senders:
+            if (error := errors.get(sender.number) if shares else batch.error) is not None:
+                sender.refused[batch] = self, error
+                if len(sender.refused) > REFUSED_MAX:
+                    del sender.refused[next(iter(sender.refused))]
+
     def describe_new(self, queue: str) -> str:
         """Return a warning about the unseen refusals since the last call, or "" if there are none."""
         self.batches = [each for each in self.batches if not each.error_seen]
@@ -62,15 +87,28 @@ class Refusals:
         count, self._more_unlogged = self._more_unlogged + sum(each.size for each in unseen), 0
         return f"{count} messages for {queue!r} were refused: {unseen[-1].error}" if unseen else ""
 
-    def raise_first(self) -> None:
-        """Raise the first error that the application has not seen, if any, and forget all refused batches."""
-        refused, self.batches = [each for each in self.batches if not each.error_seen], []
+    def take_error(self, is_closing: bool) -> tuple[PenstockError | None, list[Batch]]:
+        """Return the error for `flush` or `close` with the batches that it stands for, and forget them.
+
+        That is the first error that the application has not seen. For `flush`, it may also be a refusal of the caller's
+        own messages that another caller has been given.
+        """
+        refused, self.batches = {each: each.error for each in self.batches if not each.error_seen}, []
+        own = SENDER.get().refused
+        for batch, (source, error) in [*own.items()]:
+            if source is self:
+                del own[batch]
+                if not is_closing:
+                    refused.setdefault(batch, error)
         count, self._more = self._more + sum(batch.size for batch in refused), 0
         self._unlogged, self._more_unlogged = [], 0
         for batch in refused:
             batch.error_seen = True
-        if refused and (first := refused[0].error) is not None:
-            hints = [first.hint] if first.hint else []
-            if count > 1:
-                hints.append(f"{count} messages were refused since the last flush")
-            raise type(first)(first.message, "; ".join(hints))
+        if (first := next(iter(refused.values()), None)) is None:
+            return None, []
+        hints = [first.hint] if first.hint else []
+        if count > 1:
+            hints.append(f"{count} messages were refused since the last flush")
+        summary = type(first)(first.message, "; ".join(hints))
+        summary.retryable = first.retryable
+        return summary, [*refused]

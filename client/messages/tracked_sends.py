@@ -8,16 +8,33 @@ receive it was started, so that an output that can never be stored is not blamed
 
 from __future__ import annotations
 
-from bisect import bisect_right
-from collections.abc import Callable, Container, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextvars import ContextVar
-from itertools import filterfalse
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, Protocol
 from weakref import WeakKeyDictionary, WeakSet, WeakValueDictionary, ref
 
 from ...common.errors import AlreadyExists, PenstockError
 from .batcher import Batch
-from .refusals import Blame, Part
+from .refusals import SENDER, find_sender
+from .tracked_batch import BatchOwner, Caller, Refusal, Share, TrackedBatch
+
+if TYPE_CHECKING:
+    from .lane import Lane
+
+
+class Receiver(Protocol):
+    """The interface that the tracker and the held acks need from a consumer."""
+
+    _stopped: bool
+
+    @property
+    def closed(self) -> bool: ...
+
+    @property
+    def queues(self) -> tuple[str, ...]: ...
+
+    def _find_oldest(self, trail: Trail | None) -> int | None:
+        """Return the clock of the oldest receive, by this trail or any, whose message is still in hand."""
 
 
 class Actor:
@@ -32,9 +49,6 @@ OF_THREAD: Final = ContextVar[Actor | None]("penstock_thread", default=None)
 OF_TASK: Final = ContextVar[Actor | None]("penstock_task", default=None)
 # The trail's id and the clock of the latest receive in this task, or in the task that started it.
 _ORIGIN: Final = ContextVar[object]("penstock_origin", default=None)
-# The origin and the id of an asyncio task that sends or acks. Threads have their own trails, and need no such record.
-# Each message has two of these, so they are plain tuples of numbers, which the garbage collector ignores.
-Caller = tuple[object, int]
 
 
 class Trail:
@@ -45,75 +59,6 @@ class Trail:
         self.shares: dict[Batch, Share] = {}
         self.asked_at = 0  # The clock when the actor last asked for messages.
         self.sweep_at = 0  # The number of shares at which the finished ones are removed.
-
-
-class Share:
-    """The messages that one actor has added to one batch: their indexes, and the clock at each of them."""
-
-    __slots__ = ("callers", "clocks", "indexes", "is_of_receiver", "is_told", "tracked")
-
-    def __init__(self, tracked: TrackedBatch, is_of_receiver: bool) -> None:
-        self.tracked = tracked
-        self.is_of_receiver = is_of_receiver
-        self.clocks: list[int] = []
-        self.indexes: list[int] = []
-        self.callers: dict[int, Caller] = {}  # By index.
-        self.is_told = False  # Whether the application has been given the refusal.
-
-    def between(self, since: int, until: int) -> list[int]:
-        return self.indexes[bisect_right(self.clocks, since) : bisect_right(self.clocks, until)]
-
-
-class TrackedBatch:
-    """A batch that acks may depend on. After a refusal, it is sent in `parts`, which so far end at `cursor`."""
-
-    def __init__(self, batch: Batch, producer: Any) -> None:
-        self.batch, self.producer = batch, producer
-        self.backlog = producer._backlog
-        self.shares: list[Share] = []
-        self.holds: list[Any] = []  # The acks that are waiting for this batch.
-        self.receipts: list[ref[Any]] = []
-        self.parts: list[Part] = []
-        self.cursor = 0
-        self.parked_ms = 0  # When the batch entered the backlog.
-        self.is_atomic = False
-        self.is_owed = False  # Whether an ack depends on the batch.
-        self.is_bypassed = False  # Whether such an ack has gone ahead, so that only this process has the messages.
-        self.is_asked = False  # Whether somebody is waiting for the outcome, so that the next refusal is final.
-
-    def is_kept(self) -> bool:
-        """Return whether the application has a receipt for this batch, and so may still ask for the outcome."""
-        while self.receipts and self.receipts[-1]() is None:
-            self.receipts.pop()
-        return bool(self.receipts)
-
-    def hasten(self, is_final: bool) -> None:
-        """Send the batch now if it is still open. With `is_final`, do not repeat it after its next refusal."""
-        if not self.batch.sent:
-            self.producer.send_open()
-        if is_final and not self.is_asked and not self.batch.done:
-            self.is_asked = True
-            self.backlog.end_pause()
-
-    def tell(self, index: int) -> int | PenstockError:
-        """Return the offset or the refusal of a message in a finished batch, for the application."""
-        part = self.parts[bisect_right(self.parts, index, key=lambda each: each.end)]
-        for share in self.shares if part.error else ():
-            share.is_told = share.is_told or index in share.indexes
-        return part.error or part.offset + index - part.first
-
-
-class Refusal(NamedTuple):
-    """The final refusal of the message at `place` in a batch."""
-
-    share: Share
-    place: int
-    error: PenstockError
-    blame: Blame
-
-    @property
-    def caller(self) -> Caller | None:
-        return self.share.callers.get(self.place)
 
 
 class Outputs:
@@ -129,13 +74,13 @@ class Outputs:
         self.caller: Caller | None = None
         self.origin: object = None
 
-    def find_pending(self, sources: Container[str]) -> TrackedBatch | None:
-        """Return a batch that the ack still has to wait for, or None. `sources` are the queues of its consumer."""
+    def find_pending(self, receiver: Receiver) -> TrackedBatch | None:
+        """Return a batch that the ack of this consumer still has to wait for, or None."""
         for share in self.shares:
             tracked = share.tracked
-            if tracked.batch.done or (tracked.cursor and tracked.cursor > share.between(self.since, self.until)[-1]):
+            if tracked.batch.done or (tracked.parts and tracked.find_part(share.between(self.since, self.until)[-1])):
                 continue
-            if not (tracked.backlog.is_full and tracked.backlog.queue in sources):
+            if not (tracked.lane.is_full and tracked.lane.queue in receiver.queues):
                 return tracked
             tracked.is_bypassed = True  # The ack goes ahead, because only acks can make room.
         return None
@@ -143,14 +88,12 @@ class Outputs:
     def find_refusals(self) -> Iterator[Refusal]:
         """Yield the final refusals. A taken id does not count, because that message is stored already."""
         for share in self.shares:
-            for first, end, _, error, blame in share.tracked.parts:
-                if error is not None and not isinstance(error, AlreadyExists):
-                    places = share.between(self.since, self.until)
-                    refusals = (Refusal(share, place, error, blame) for place in places if first <= place < end)
-                    yield from filterfalse(self._is_of_neighbour, refusals)
+            for refusal in share.find_refusals(share.between(self.since, self.until)):
+                if not (isinstance(refusal.error, AlreadyExists) or self._is_of_neighbour(refusal)):
+                    yield refusal
 
     def _is_of_neighbour(self, refusal: Refusal) -> bool:
-        if self.origin is None or refusal.blame is Blame.NOBODY or refusal.caller is None:
+        if self.origin is None or not refusal.blames_input or refusal.caller is None:
             return False
         return refusal.caller[0] != self.origin
 
@@ -161,9 +104,8 @@ class SendTracker:
     def __init__(self, variable: ContextVar[Actor | None], identify: Callable[[], int]) -> None:
         self.clock = 0
         self.has_sends = False
-        self.consumers: WeakSet[Any] = WeakSet()
-        self.backlogs: WeakValueDictionary[str, Any] = WeakValueDictionary()
-        self.closing_error: PenstockError | None = None  # An earlier refusal that closing a producer has raised.
+        self.consumers: WeakSet[Receiver] = WeakSet()
+        self.lanes: WeakValueDictionary[str, Lane] = WeakValueDictionary()
         self._variable, self._identify = variable, identify
         self._has_tasks = variable is OF_TASK
         self._trails: WeakKeyDictionary[Actor, Trail] = WeakKeyDictionary()
@@ -180,6 +122,9 @@ class SendTracker:
         """Whether a consumer has been told to stop, and no other consumer is still running."""
         consumers = [*self.consumers]
         return any(each._stopped for each in consumers) and all(each._stopped or each.closed for each in consumers)
+
+    def reads(self, queue: str) -> bool:
+        return any(queue in each.queues for each in self.consumers)
 
     def note_receive(self) -> Trail:
         """Note that the calling thread or task asks for messages, and return its trail."""
@@ -200,17 +145,16 @@ class SendTracker:
             self._variable.set(actor := Actor(self._identify()))
         return self._trail if actor is self._actor else self._switch(actor)
 
-    def note_send(self, producer: Any, batch: Batch, index: int, receipt: object) -> TrackedBatch:
-        trail = self.find_trail()
-        share = trail.shares.pop(batch, None) or self._add_share(trail, producer, batch)
+    def note_send(self, tracked: TrackedBatch, index: int, receipt: object) -> None:
+        trail, batch = self.find_trail(), tracked.batch
+        share = trail.shares.pop(batch, None) or self._add_share(trail, tracked)
         trail.shares[batch] = share
         self.clock += 1
         share.clocks.append(self.clock)
         share.indexes.append(index)
         if self._has_tasks:
-            share.callers[index] = _ORIGIN.get(), self._identify()
-        share.tracked.receipts.append(ref(receipt))
-        return share.tracked
+            share.callers[index] = _ORIGIN.get(), SENDER.get().number
+        tracked.receipts.append(ref(receipt))
 
     def find_outputs(self, since: int, receivers: tuple[Trail, ...]) -> Outputs | None:
         """Return what the caller's ack depends on, for messages that `receivers` got from the clock `since` on."""
@@ -219,35 +163,54 @@ class SendTracker:
             for share in reversed(trail.shares.values()):
                 if share.clocks[-1] < since:
                     break
-                batch = share.tracked.batch
-                if not batch.done or (batch.error is not None and not share.is_told):
-                    share.tracked.is_owed = True
+                if share.is_open:
                     found.append(share)
         if not found:
             return None
+        for share in reversed(found):
+            if not share.tracked.is_owed:
+                _make_owed(share)
         outputs = Outputs(found, since, self.clock)
         if self._has_tasks:
-            outputs.caller = (origin := _ORIGIN.get()), self._identify()
+            outputs.caller = (origin := _ORIGIN.get()), find_sender(self._identify()).number
             if origin == (id(receivers[0]), since):
                 outputs.origin = origin
         return outputs
 
-    def note_raised(self, producer: Any, is_closing: bool) -> None:
-        """Note that `flush` or `close` gives the caller the refusals of a producer.
+    def note_raised(self, owner: BatchOwner, error: PenstockError, batches: Sequence[Batch], is_closing: bool) -> None:
+        """Note that `flush` or `close` gives the caller an error for these batches.
 
-        The error of `close` comes too late for the acks before it. But a later ack shows that the program carried on.
+        A receiver learns of the refusals of all its tasks, and a task only of its own. The error of `close` comes too
+        late for the acks before it. But a later ack shows that the program carried on.
         """
-        shares = self.find_trail().shares
-        for batch, share in [*shares.items()]:
-            if share.tracked.producer is producer and batch.error is not None:
-                share.is_told |= not is_closing
-                del shares[batch]
+        trail, sender = self.find_trail(), SENDER.get().number
+        is_own_trail = self._actor.ident == self._identify()
+        if not any(self._may_be_for_hand(batch, trail) for batch in batches):
+            error._blames_input = False
+        for batch, share in [*trail.shares.items()]:
+            if share.tracked.owner is not owner or share.tracked.batch.error is None:
+                continue
+            if is_closing:
+                del trail.shares[batch]
+                continue
+            for refusal in share.find_refusals():
+                if refusal.error.code == error.code and (is_own_trail or refusal.sender == sender):
+                    refusal.mark_told()
 
-    def find_oldest(self) -> int:
+    def _may_be_for_hand(self, batch: Batch, trail: Trail) -> bool:
+        """Return whether a batch's refused messages may have been sent for a message that the caller has in hand."""
+        is_receiver = self._actor.receives
+        since = self.find_oldest(trail if is_receiver else None)
+        return any(
+            any(share.find_refusals(share.between(since, self.clock)))
+            for share in (batch.tracked.shares if batch.tracked else ())
+            if share is trail.shares.get(batch) or not (is_receiver and share.is_of_receiver)
+        )
+
+    def find_oldest(self, trail: Trail | None = None) -> int:
         """Return the clock at which the oldest unsettled message was received. No ack can need an earlier send."""
-        deliveries = (it for each in self.consumers if not each.closed for it in each._prefetcher.open.values())
-        firsts = ((it, it.settled.find(0, 0, it.taken)) for it in deliveries if it.left and it.takes)
-        return min((it.take_of(index)[1] for it, index in firsts if index >= 0), default=self.clock + 1)
+        clocks = (each._find_oldest(trail) for each in self.consumers if not each.closed)
+        return min(filter(None, clocks), default=self.clock + 1)
 
     def _switch(self, actor: Actor) -> Trail:
         if actor not in self._trails:
@@ -255,17 +218,28 @@ class SendTracker:
         self._actor, self._trail = actor, self._trails[actor]
         return self._trail
 
-    def _add_share(self, trail: Trail, producer: Any, batch: Batch) -> Share:
+    def _add_share(self, trail: Trail, tracked: TrackedBatch) -> Share:
         self.has_sends = True
         if len(trail.shares) >= trail.sweep_at:
             oldest = self.find_oldest() if any(each.error for each in trail.shares) else 0
             trail.shares = {
                 each: share
                 for each, share in trail.shares.items()
-                if not each.done or (each.error is not None and not share.is_told and share.clocks[-1] > oldest)
+                if not each.done or (each.error is not None and share.clocks[-1] > oldest and share.is_open)
             }
             trail.sweep_at = 2 * len(trail.shares)
-        tracked: TrackedBatch = batch.tracked or TrackedBatch(batch, producer)
-        batch.tracked = tracked
-        tracked.shares.append(share := Share(tracked, self._actor.receives))
+        tracked.shares.append(share := Share(tracked, self._actor.receives, SENDER.get().number))
         return share
+
+
+def _make_owed(share: Share) -> None:
+    """Note that an ack depends on a batch. If a taken id has refused it unnoticed, send it again, to be split."""
+    tracked = share.tracked
+    tracked.is_owed = True
+    spare, tracked.spare = tracked.spare, None
+    if not tracked.batch.sent:
+        tracked.owner._end_linger(tracked.batch)  # The next input may depend on this ack.
+    elif spare is not None and not tracked.is_kept():
+        share.tracked = again = TrackedBatch(spare, tracked.owner, tracked.lane)
+        again.shares, again.is_owed = [share], True
+        tracked.owner._send(spare)

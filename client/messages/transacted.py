@@ -6,7 +6,6 @@ the consumer keeps renewing the lease.
 
 from __future__ import annotations
 
-from collections.abc import Container
 from typing import Any
 
 from ...common.errors import InvalidArgument, LeaseLost, PenstockError, shown
@@ -14,7 +13,7 @@ from ..connection.base_connection import BaseConnection
 from ..connection.steps import Steps, Wait
 from .delivery import Delivery
 from .message import BaseMessage
-from .tracked_sends import Outputs
+from .tracked_sends import Outputs, Receiver
 
 
 class TransactedMessages:
@@ -50,18 +49,19 @@ class TransactedMessages:
             with self._connection.lock:
                 outputs = consumer._find_outputs(delivery, index, index + 1)
             if outputs is not None:
-                yield from self._wait_for(outputs, consumer.queues)
+                yield from self._wait_for(outputs, consumer)
 
-    def _wait_for(self, outputs: Outputs, sources: Container[str]) -> Steps[None]:
+    def _wait_for(self, outputs: Outputs, consumer: Receiver) -> Steps[None]:
         for timeout_s in (self._connection.retry_for_ms / 1000, None):
             with self._connection.lock:
                 for share in outputs.shares:
                     share.tracked.hasten(is_final=timeout_s is None)
-            if (yield Wait(lambda: outputs.find_pending(sources) is None, timeout_s)):
+            if (yield Wait(lambda: outputs.find_pending(consumer) is None, timeout_s)):
                 break
         for refusal in outputs.find_refusals():
-            refusal.share.is_told = True
-            raise refusal.error
+            if not refusal.is_told:
+                refusal.mark_told()
+                raise refusal.error
 
     def settle(self) -> None:
         """Mark the messages as settled just before the transaction is sent.

@@ -3,21 +3,19 @@
 from __future__ import annotations
 
 import logging
-from typing import Any, Final
+from weakref import WeakValueDictionary
 
-from ...common import errors
+from ...common.errors import PenstockError
+from ..connection.alarm import Alarm
 from ..connection.steps import Steps, Wait
 from ..session.request import Request
+from .ack_batcher import Settlement
 from .ack_sender import nack_args
+from .blame import MISSING_MS, may_be_fault_of_message, never_fits
 from .delivery import Delivery
-from .prefetch import Prefetcher
-from .refusals import WARN_MS
+from .held_acks import HeldAcks
+from .refusals import LOOK_MS, WARN_MS
 
-# These errors, and Penstock's retryable errors, say nothing about the message in hand.
-BLAMELESS: Final = (
-    errors.NotFound, errors.PermissionDenied, errors.Unauthenticated, errors.LeaseLost, errors.SessionExpired,
-    errors.InternalError, errors.Interrupted, BrokenPipeError,
-)  # fmt: skip
 EXPIRY_CHECKS, EXPIRY_S = 20, 0.05
 
 Place = tuple[Delivery, int]
@@ -25,27 +23,69 @@ Place = tuple[Delivery, int]
 log = logging.getLogger("penstock")
 
 
-def may_be_fault_of_message(error: BaseException) -> bool:
-    if isinstance(error, BaseExceptionGroup):
-        return any(map(may_be_fault_of_message, error.exceptions))
-    is_temporary = isinstance(error, errors.PenstockError) and error.retryable
-    return isinstance(error, Exception) and not is_temporary and not isinstance(error, BLAMELESS)
-
-
 class UnsettledMessages:
-    """Fails a consumer's messages in hand after an exception, and warns about messages that hold it up."""
+    """Settles messages after an exception or a refused `complete`, and warns about messages that hold a consumer up."""
 
-    def __init__(self, consumer: Any, lease_ms: int) -> None:
-        self._consumer = consumer
-        self._prefetcher: Prefetcher = consumer._prefetcher
-        self._patience_ms = lease_ms
+    def __init__(self, held: HeldAcks, lease_ms: int) -> None:
+        self.receipts: WeakValueDictionary[Place, object] = WeakValueDictionary()  # Of `complete` with outputs.
+        self._held, self._prefetcher, self._sender = held, held.prefetcher, held.sender
+        self._connection = held.connection
+        self._patience_ms = self._lease_ms = lease_ms
+        self._refused: dict[Place, tuple[Settlement, int]] = {}  # The refused completions, and their times.
+        self._missing_ms: dict[str, tuple[int, int]] = {}  # The first and the latest time of each such error.
+        self._alarm = Alarm(held.connection, self.settle_refused)
         self._passed_ms: dict[Place, int] = {}  # Since when each message has been passed over.
         self._warned: set[Place] = set()
         self._taken = self._stall_warn_ms = 0
 
+    def is_in_hand(self, place: Place) -> bool:
+        """Return whether it is up to the application to settle a message."""
+        delivery, index = place
+        return not delivery.settled[index] and (place not in self._refused or self._refused[place][0].error_seen)
+
+    def note_refused(self, place: Place, completion: Settlement) -> None:
+        self._refused[place] = completion, self._connection.now_ms()
+        self._alarm.set(LOOK_MS)
+
+    def settle_refused(self, is_closing: bool = False) -> None:
+        """Give back or fail the messages whose outputs were refused, unless a receipt has reported that.
+
+        A program that keeps the receipt, or has heard of the refusal from `flush`, gets a whole lease to react.
+        """
+        now_ms = self._connection.now_ms()
+        for place, (completion, refused_ms) in [*self._refused.items()]:
+            delivery, index = place
+            if completion.error is not None and not (completion.error_seen or delivery.settled[index]):
+                is_watched = place in self.receipts or completion not in self._sender.refused
+                if not is_closing and is_watched and now_ms < refused_ms + self._lease_ms:
+                    self._alarm.set(LOOK_MS)
+                    continue
+                if not is_closing and now_ms < refused_ms + LOOK_MS // 2:
+                    self._alarm.set(LOOK_MS // 2)
+                    continue
+                if self._is_permanent(completion.error, now_ms):
+                    self._sender.settle("nack", (delivery, index, index + 1), nack_args(None, completion.error), None)
+                elif self._connection.stands or not is_closing:
+                    self._sender.settle("release", (delivery, index, index + 1), {}, None)
+                    if not is_closing:  # The message will be tried again, so `flush` has no loss to report.
+                        self._sender.refused.pop(completion, None)
+                if not delivery.left:
+                    self._prefetcher.drop(delivery)
+            del self._refused[place]
+        self._sender.push_if_due()
+
+    def _is_permanent(self, error: PenstockError, now_ms: int) -> bool:
+        if never_fits(error) or not may_be_fault_of_message(error, ()):
+            return never_fits(error)
+        forgotten_ms = now_ms - MISSING_MS - self._lease_ms
+        self._missing_ms = {text: times for text, times in self._missing_ms.items() if times[1] > forgotten_ms}
+        first_ms, _ = self._missing_ms.get(error.message, (now_ms, now_ms))
+        self._missing_ms[error.message] = first_ms, now_ms
+        return now_ms - first_ms >= MISSING_MS
+
     def fail(self, error: BaseException) -> Steps[None]:
         """Fail the one message in hand. For several, end their leases, so that the broker looks for the culprit."""
-        connection, sender = self._consumer._connection, self._consumer._ack_sender
+        connection, sender = self._connection, self._sender
         with connection.lock:
             places = self._find()
             if len(places) == 1:
@@ -57,7 +97,7 @@ class UnsettledMessages:
                 "any of %d messages of %r may have caused the exception: they are delivered again, and one at a time "
                 "if it recurs, so that only the culprit fails",
                 len(places),
-                self._consumer.queue,
+                ", ".join(self._held.consumer.queues),
             )
             leases = sorted({delivery.lease for delivery, _ in places})
             for _ in range(EXPIRY_CHECKS):  # Closing the client before the leases have ended would just release them.
@@ -104,12 +144,12 @@ class UnsettledMessages:
         is_stalled, self._taken = self._taken == self._prefetcher._taken, self._prefetcher._taken
         if not (is_stalled and self._prefetcher.pulling and now_ms >= self._stall_warn_ms):
             return
-        if self._consumer._held.count_kept():
+        if self._held.count_kept():
             self._stall_warn_ms = now_ms + WARN_MS
             log.warning(
                 "the consumer of %r gets no messages while %d acks wait for sends whose receipts the program keeps: "
                 "their messages stay leased, and count towards the limits max_leased and leased_max; wait for the "
                 "receipts or flush the producer more often",
-                self._consumer.queue,
-                self._consumer._held.count,
+                ", ".join(self._held.consumer.queues),
+                self._held.count,
             )

@@ -303,6 +303,6 @@ def part_of(batch: Batch, indexes: Sequence[int]) -> Batch:
 
 
 def _send(producer: BaseProducer[Any], batch: Batch) -> Steps[int]:
-    receipt = yield from producer.send_packed(*batch)
-    first: int = yield from receipt.result()
+    receipt = yield from producer._send_packed(*batch)
+    first: int = yield from receipt._wait()
     return first

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Any, TypeVar
 
-from ...common.errors import LeaseLost, PenstockError, Timeout
+from ...common.errors import LeaseLost, PenstockError, make_overdue
 from ...common.units import Duration
 from ...protocol.kinds import Integer
 from ...protocol.limits import OFFSET_MAX, ROWS_MAX
@@ -96,7 +96,7 @@ def _wait(lock: BaseLock, key: str, permits: int, deadline: Deadline) -> Steps[b
         if len(earlier) < permits:
             return True
         if deadline.over:
-            raise Timeout(
+            raise make_overdue(
                 f"the lock {key!r} was not free within {deadline.timeout_s:g} s", f"{earlier[0].value} has it"
             )
         where = {"key": earlier[-1].key} if permits == 1 else {"prefix": prefix}

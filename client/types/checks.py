@@ -35,7 +35,7 @@ def as_bytes(body: Any) -> bytes:
         return bytes(body)  # copy the body, since the caller may change it before it is sent
     raise InvalidArgument(
         f"a body is of type {type(body).__name__}",
-        "give bytes, for example with text.encode(); to send other values, use submit()",
+        "give bytes, for example with text.encode(); for JSON, use send_json(); for a job, use submit()",
     )
 
 

@@ -253,7 +253,7 @@ class KeepingSender(AckSender):
         was_refused = self.refusals.pop(settlement, None) is not None
         self._offer_in(0 if was_refused else RETRY_MS)
         super()._end(settlement, error)
-        self._refused.clear()  # Each refusal has been logged, and a pool never flushes.
+        self.refused.clear()  # Each refusal has been logged, and a pool never flushes.
 
     def needs(self, delivery: Delivery) -> bool:
         return delivery in self._counts
@@ -371,7 +371,7 @@ class PoolConsumer(Consumer):
     def wait(self, timeout_s: float) -> None:
         """Wait until the broker has confirmed all settlements, or the timeout has passed."""
         if self._connection.dead is None:
-            self._run(self.settle_until(lambda: self._ack_sender.is_answered, timeout_s))
+            self.settle_until(lambda: self._ack_sender.is_answered, timeout_s)
 
     def leave(self) -> int:
         """Close the consumer without waiting, and return the number of undelivered results."""

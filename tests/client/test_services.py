@@ -14,7 +14,7 @@ import penstock
 from penstock import QueueFull
 from penstock.client import process_client
 from penstock.client.connection import base_connection
-from penstock.client.messages import backlog, held_acks
+from penstock.client.messages import backlog, held_acks, lane
 
 pytestmark = pytest.mark.slow
 
@@ -175,7 +175,7 @@ def test_only_a_refusal_that_nobody_looks_at_is_logged(service, caplog):
 @pytest.mark.parametrize("limit", [1, 10])
 @pytest.mark.parametrize("trouble", ["max_message", "max_bytes", "missing"])
 def test_a_hopeless_output_fails_only_its_input(client, service, queue, prepare, monkeypatch, trouble, limit):
-    monkeypatch.setattr(backlog, "MISSING_MS", 100)
+    monkeypatch.setattr(lane, "MISSING_MS", 100)
     producer = service.producer(prepare(30, **({} if trouble == "missing" else {trouble: 5_000})))
     other = service.producer("missing") if trouble == "missing" else producer
     client.configure(queue, max_failures=2)
@@ -296,7 +296,7 @@ def test_an_exception_makes_only_the_culprit_a_dead_letter(client, daemon, queue
     ("error", "failures"),
     [
         (ValueError(), 1), (ExceptionGroup("", [KeyError()]), 1), (KeyboardInterrupt(), 0), (SystemExit(), 0),
-        (asyncio.CancelledError(), 0), (penstock.Timeout("away"), 0), (BrokenPipeError(), 0),
+        (asyncio.CancelledError(), 0), (penstock.Timeout("away"), 0), (BrokenPipeError(), 1),
     ],
 )  # fmt: skip
 def test_only_some_exceptions_blame_the_message(client, daemon, queue, prepare, error, failures):

@@ -1,0 +1,52 @@
+"""Decides whether an error is the fault of a received message. A message that is never blamed can block its queue."""
+
+from __future__ import annotations
+
+import select
+import sys
+from collections.abc import Container
+from typing import Final, TextIO
+
+from ...common import errors
+from ...protocol.refusal_texts import parse_fullness, parse_unreadable
+
+MISSING_MS: Final = 25_000  # How long an output that nobody watches waits for a missing queue or right.
+# Like most retryable errors, these errors are about the broker or the session.
+OF_BROKER: Final = (
+    errors.Unauthenticated, errors.LeaseLost, errors.SessionExpired, errors.InternalError, errors.Interrupted,
+)  # fmt: skip
+
+
+def never_fits(error: errors.PenstockError) -> bool:
+    """Return whether it is useless to repeat the same messages in one request."""
+    if isinstance(error, errors.QueueFull) and (fullness := parse_fullness(error.message)):
+        return fullness.needed > fullness.most
+    return isinstance(error, errors.TooLarge | errors.InvalidArgument | errors.AlreadyExists)
+
+
+def may_be_fault_of_message(error: BaseException, sources: Container[str]) -> bool:
+    """Return whether an exception counts against the message in hand. `sources` are the queues of its consumer."""
+    match error:
+        case BaseExceptionGroup():
+            return any(may_be_fault_of_message(each, sources) for each in error.exceptions)
+        case errors.PenstockError() if error._blames_input is not None:
+            return error._blames_input
+        case errors.NotFound() | errors.PermissionDenied():
+            return parse_unreadable(error.message) not in sources
+        case errors.PenstockError():
+            return never_fits(error) or not (error.retryable or isinstance(error, OF_BROKER))
+        case BrokenPipeError():
+            return not any(map(_has_lost_reader, (sys.stdout, sys.stderr, sys.__stdout__, sys.__stderr__)))
+    return isinstance(error, Exception)
+
+
+def _has_lost_reader(stream: TextIO | None) -> bool:
+    if stream is None:
+        return False
+    try:
+        stream.flush()
+        poll = select.poll()
+        poll.register(stream, select.POLLOUT)
+    except (AttributeError, OSError, TypeError, ValueError) as error:  # It may be no file, and Windows has no `poll`.
+        return isinstance(error, BrokenPipeError)
+    return any(events & (select.POLLERR | select.POLLHUP) for _, events in poll.poll(0))

@@ -1,0 +1,100 @@
+"""The rules of `Consumer.run`: how a message is settled after its handler, and when the loop pauses."""
+
+from __future__ import annotations
+
+import inspect
+import logging
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final
+
+from ...common import errors
+from ...common.errors import InvalidArgument, PenstockError, shown
+from ..connection.steps import Steps, Wait
+from .ack_sender import nack_args
+from .blame import may_be_fault_of_message
+from .message import BaseMessage
+
+if TYPE_CHECKING:
+    from .base_consumer import BaseConsumer
+
+PAUSES_S: Final = 0.0, 0.25, 0.5, 1.0, 2.0, 3.0  # After one, two, ... different messages have failed in a row.
+# These errors blame no message, and the next message may fare better.
+PASSING: Final = (
+    errors.QueueFull, errors.StorageFull, errors.LimitReached, errors.LeaseLost, errors.SessionExpired,
+    errors.Interrupted,
+)  # fmt: skip
+FOR_ASYNCIO: Final = "for `async def`, use connect_async() and `await consumer.run(handler)`"
+
+log = logging.getLogger("penstock")
+
+
+class Handling:
+    """The state of one call of `run`. `pause_s` is the pause before the next message."""
+
+    def __init__(self, consumer: BaseConsumer[Any, Any], handler: Callable[[Any], object], is_async: bool) -> None:
+        if inspect.iscoroutinefunction(handler) and not is_async:
+            raise InvalidArgument("the handler is a coroutine function", FOR_ASYNCIO)
+        if not _takes_message(handler):
+            raise InvalidArgument(f"handler is {shown(handler)}", "give a function such as `def handle(message):`")
+        self.pause_s = 0.0
+        self._consumer = consumer
+        self._failed: set[str] = set()
+
+    def note_return(self, message: BaseMessage, value: object) -> None:
+        """Ack a message, unless its handler has merely returned work that nobody will run."""
+        if value is not None and (
+            inspect.iscoroutine(value) or inspect.isgenerator(value) or inspect.isasyncgen(value)
+        ):
+            if inspect.iscoroutine(value):
+                value.close()
+            self._settle("release", message)
+            raise InvalidArgument(
+                f"the handler has returned {shown(value)} without running it",
+                f"a handler must not yield, and must await each coroutine; {FOR_ASYNCIO}",
+            )
+        self._failed.clear()
+        self.pause_s = 0.0
+        self._settle("ack", message)
+
+    def note_error(self, message: BaseMessage, error: BaseException) -> bool:
+        """Settle a message whose handler has raised, and return whether the loop goes on."""
+        with self._consumer._lock:
+            self._consumer._held.decide(error)  # The program has not dealt with a refusal that ended its handler.
+        if isinstance(error, Exception) and may_be_fault_of_message(error, self._consumer._sources):
+            log.error("the handler has failed on message %s (attempt %d)", message.id, message.attempt, exc_info=error)
+            self._settle("nack", message, error)
+            if len(self._failed) < len(PAUSES_S):
+                self._failed.add(message.id)
+            self.pause_s = PAUSES_S[len(self._failed) - 1]
+            return True
+        self._settle("release", message)
+        if is_passing := _is_passing(error):
+            log.warning("the handler of message %s was stopped, which counts as no failure: %s", message.id, error)
+            self.pause_s = min(max(2 * self.pause_s, PAUSES_S[1]), PAUSES_S[-1])
+        return is_passing
+
+    def pause(self) -> Steps[None]:
+        yield Wait(lambda: self._consumer._stopped or self._consumer.closed, self.pause_s)
+
+    def _settle(self, op: str, message: BaseMessage, error: Exception | None = None) -> None:
+        consumer = self._consumer
+        with consumer._lock:
+            is_open = not consumer.closed and consumer._connection.dead is None
+            if is_open and consumer._unsettled.is_in_hand((message._delivery, message._index)):
+                consumer._settle(op, [message], nack_args(None, error))
+
+
+def _is_passing(error: BaseException) -> bool:
+    if isinstance(error, BaseExceptionGroup):
+        return all(map(_is_passing, error.exceptions))
+    return isinstance(error, PASSING) or (isinstance(error, PenstockError) and error._blames_input is False)
+
+
+def _takes_message(handler: Callable[[Any], object]) -> bool:
+    try:
+        inspect.signature(handler, follow_wrapped=False).bind(None)
+    except TypeError:
+        return False
+    except ValueError:  # Some built-in functions have no signature.
+        pass
+    return True

@@ -1,0 +1,278 @@
+"""Sends a service's batches to one queue, and keeps their order through refusals (decision 63).
+
+**Nothing is in flight behind a batch that may be refused and repeated.** So a lane has one request in flight, unless
+its queue has no limits. A request has a part of one batch, or several whole batches with equal options. A refusal
+shrinks the next request, and two acceptances in a row double it. The connection's lock must be held.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from typing import Final, Protocol
+
+from ...common import errors
+from ...common.errors import PenstockError
+from ...protocol.refusal_texts import MESSAGES, parse_fullness
+from ..connection.alarm import Alarm
+from ..connection.base_connection import BaseConnection
+from ..session.request import Request
+from .backlog import Backlog
+from .batcher import Batch, join_batches
+from .blame import MISSING_MS, never_fits
+from .refusals import LOOK_MS, WARN_MS
+from .tracked_batch import TrackedBatch
+
+PAUSE_MIN_MS: Final = 5
+PAUSE_MAX_MS: Final = 1_000
+JOINED_BYTES: Final = 4 << 20
+BUSY: Final = 4  # With so many waiting batches, it pays to ask for the queue's limits.
+LIMITS: Final = "max_messages", "max_bytes", "max_message"
+# The session has already waited for `retry_for`, or cannot go on at all.
+OUTAGES: Final = errors.Timeout, errors.NoQuorum, errors.NotPrimary, errors.Closed, errors.Unauthenticated
+WAITING: Final = "messages for %r were refused, so they and the acks after them wait: %s"
+CIRCULAR: Final = (
+    "messages for %r wait in memory, and are lost if the program ends, because the acks of that queue go ahead to make "
+    "room; at 16 MiB, the program stands still until you raise the queue's limit: %s"
+)
+LOST: Final = (
+    "%d messages for %r are lost: the queue is still full, and the messages that they were sent for are acknowledged; "
+    "give a queue that feeds itself room for all its work, or no limit"
+)
+
+# Sends a number of a batch's messages, from an index on, and passes the answered request to a function.
+Append = Callable[[Batch, int, int, Callable[[Request], None]], None]
+
+log = logging.getLogger("penstock")
+
+
+class Inputs(Protocol):
+    """What a lane has to know about the messages that its client receives."""
+
+    @property
+    def is_stopping(self) -> bool: ...
+
+    def find_oldest(self) -> int: ...
+
+    def reads(self, queue: str) -> bool: ...
+
+
+class Lane:
+    """Owns the tracked batches of all producers of a queue. From a refusal on, it is repeating until it is empty."""
+
+    def __init__(self, connection: BaseConnection, inputs: Inputs, queue: str, append: Append) -> None:
+        self.queue = queue
+        self.backlog = Backlog()
+        self.is_repeating = False
+        self.is_full = False  # Whether the latest refusal was for a lack of room in the queue.
+        self._connection, self._inputs, self._append = connection, inputs, append
+        self._waiting: deque[TrackedBatch] = deque()
+        self._added = self._flying = 0
+        self._is_barred = False  # Whether nothing may follow the requests in flight.
+        self._is_unlimited: bool | None = None  # None until the broker has been asked.
+        self._alarm = Alarm(connection, self._advance)
+        self._size, self._may_grow = connection.session.max_batch, False
+        self._pause_ms, self._warn_ms = PAUSE_MIN_MS, 0
+        self._missing_ms: int | None = None  # Since when the refusals have been of a kind that needs an administrator.
+
+    @property
+    def is_busy(self) -> bool:
+        return bool(self._flying or self._waiting)
+
+    def add(self, tracked: TrackedBatch) -> None:
+        tracked.number = self._added = self._added + 1
+        self._waiting.append(tracked)
+        if self.is_repeating:
+            self.backlog.add(tracked, self._connection.now_ms())
+        elif self._is_unlimited is None and len(self._waiting) >= BUSY:
+            self._is_unlimited = False
+            self._connection.ask(Request("describe", {"name": self.queue}, then=self._note_limits))
+        self._advance()
+
+    def end_pause(self) -> None:
+        if self._alarm.is_set:
+            self._alarm.set(0)
+
+    # -- sending ---------------------------------------------------------------------------------------------------
+
+    def _note_limits(self, request: Request) -> None:
+        self._is_unlimited = request.error is None and not any(map(request.body["options"].get, LIMITS))
+
+    def _advance(self) -> None:
+        while self._waiting and not (self._is_barred or self._alarm.is_set):
+            head = self._waiting[0]
+            # During an outage, the session may expire, which refuses only the requests that have already left.
+            is_safe = self._is_unlimited and self._connection.stands and len(head.batch.ids) < 2
+            self._is_barred = self.is_repeating or not is_safe
+            if self._is_barred and self._flying:
+                return
+            group, batch = [self._waiting.popleft()], head.batch
+            count = min(self._size, head.left) if self.is_repeating and not head.is_atomic else head.left
+            if self._is_barred and self._waiting and not head.cursor and (followers := self._take_followers(batch)):
+                group += followers
+                batch = join_batches([each.batch for each in group])
+                count = len(batch.bodies)
+            self._flying += 1
+            self._append(batch, head.cursor, count, partial(self._handle_reply, group, count))
+
+    def _take_followers(self, first: Batch) -> list[TrackedBatch]:
+        """Remove and return the waiting batches that can share the request of `first`."""
+        session, options, followers = self._connection.session, first.find_shared_options(), []
+        count, size = len(first.bodies), first.size
+        while options is not None and self._waiting and self._waiting[0].batch.find_shared_options() == options:
+            count, size = count + self._waiting[0].left, size + self._waiting[0].batch.size
+            if count > min(self._size, session.max_batch) or size > min(JOINED_BYTES, session.max_message // 2):
+                break
+            followers.append(self._waiting.popleft())
+        return followers
+
+    def _handle_reply(self, group: list[TrackedBatch], count: int, request: Request) -> None:
+        if request.error is None:
+            self._accept(group, count, request)
+        else:
+            self._refuse(group, count, request.error)
+        self._flying -= 1
+        if not self._flying:
+            self._is_barred = False
+            if not self._waiting:
+                self.is_repeating = self.is_full = False
+                self._size, self._pause_ms, self._missing_ms = self._connection.session.max_batch, PAUSE_MIN_MS, None
+        self._advance()
+
+    def _accept(self, group: list[TrackedBatch], count: int, request: Request) -> None:
+        self._size = max(self._size, 2 * count if self._may_grow else count)
+        self._may_grow, self._pause_ms, self._missing_ms = True, PAUSE_MIN_MS, None
+        head, offset = group[0], request.body["offset"]
+        if count < len(head.batch.bodies):
+            head.batch.answer = request.body
+            head.add_part(count, offset)
+            self._go_on(head)
+            return
+        for tracked in group:
+            tracked.batch.answer = {**request.body, "offset": offset}
+            offset += tracked.left
+            self._finish(tracked)
+
+    def _go_on(self, tracked: TrackedBatch) -> None:
+        """Report the outcome of a part, and let the rest of its batch go next."""
+        if tracked.left:
+            self._waiting.appendleft(tracked)
+            tracked.announce()
+        else:
+            self._finish(tracked)
+
+    def _finish(self, tracked: TrackedBatch) -> None:
+        self.backlog.discard(tracked)
+        tracked.owner._finish(tracked)
+        tracked.announce()
+
+    # -- refusals --------------------------------------------------------------------------------------------------
+
+    def _refuse(self, group: list[TrackedBatch], count: int, error: PenstockError) -> None:
+        head, is_hopeless = group[0], never_fits(error)
+        fullness = parse_fullness(error.message) if isinstance(error, errors.QueueFull) else None
+        room = fullness.most - fullness.held if fullness is not None and fullness.unit == MESSAGES else None
+        size, self._may_grow = count // 2 if room is None else room, room is not None
+        is_taken = isinstance(error, errors.AlreadyExists)
+        if self._is_unlimited and not is_taken:
+            self._is_unlimited = None  # The queue may have got a limit.
+        if len(group) > 1 and (is_hopeless or fullness):
+            self._size = max(1, size)
+            self._put_back(group)
+        elif not (self.is_repeating or isinstance(error, OUTAGES) or any(map(self._may_be_owed, group))):
+            for tracked in group:
+                self._give_up(tracked, error)
+        elif is_taken and head.is_atomic and count > 1:
+            self._handle_taken_id(head, error)
+        elif is_hopeless and (count == 1 or head.is_atomic):
+            self.is_full = False
+            head.add_part(count, -1, error, blames_input=True)
+            self._go_on(head)
+        else:
+            # A program that waits for a batch before its ack gets all or nothing, as it does without a consumer.
+            is_whole = head.is_atomic or (fullness and head.is_asked and not (head.is_owed or self.is_repeating))
+            self.is_full = fullness is not None
+            self._repeat(group)
+            if (is_hopeless or fullness) and count > 1 and size > 0 and not is_whole:
+                self._size = size
+            elif self._flying == 1:  # Otherwise further refusals are on their way.
+                self._pause(error)
+
+    def _handle_taken_id(self, tracked: TrackedBatch, error: PenstockError) -> None:
+        """Split a batch whose ack would otherwise drop the messages with new ids. Wait briefly for such an ack."""
+        waited_ms = self._connection.now_ms() - tracked.parked_ms if self.is_repeating else 0
+        is_urgent = waited_ms >= LOOK_MS or any(each.is_asked for each in (tracked, *self._waiting))
+        is_watched = waited_ms >= PAUSE_MIN_MS and tracked.is_kept()  # At first, `send_many` may have the receipt.
+        if tracked.is_owed and not tracked.is_kept():
+            tracked.is_atomic, self._size = False, tracked.left // 2
+            self._repeat([tracked])
+        elif tracked.is_owed or not self._may_be_owed(tracked):
+            self._give_up(tracked, error)
+        elif is_urgent or is_watched:
+            tracked.spare = join_batches([tracked.batch])
+            self._give_up(tracked, error)
+        else:
+            self._repeat([tracked])
+            self._alarm.set(max(PAUSE_MIN_MS, waited_ms // 2))
+
+    def _put_back(self, group: list[TrackedBatch]) -> None:
+        is_overtaking = self._waiting and self._waiting[0].number < group[0].number  # Several requests were in flight.
+        self._waiting.extendleft(reversed(group))
+        if is_overtaking:
+            self._waiting = deque(sorted(self._waiting, key=lambda each: each.number))
+
+    def _repeat(self, group: list[TrackedBatch]) -> None:
+        self._put_back(group)
+        for tracked in group if self.is_repeating else self._waiting:
+            if tracked not in self.backlog.weights:
+                self.backlog.add(tracked, self._connection.now_ms())
+        self.is_repeating = self._is_barred = True
+
+    def _give_up(self, tracked: TrackedBatch, error: PenstockError, blames_input: bool = False) -> None:
+        tracked.add_part(tracked.left, -1, error, blames_input)
+        self._finish(tracked)
+
+    def _may_be_owed(self, tracked: TrackedBatch, oldest: int | None = None) -> bool:
+        """Return whether an ack depends on a batch or still may. `oldest` saves a call of `Inputs.find_oldest`."""
+        if tracked.is_owed:
+            return True
+        since = self._inputs.find_oldest() if oldest is None else oldest
+        return any(it.clocks[-1] > since and (it.is_of_receiver or not self.backlog.is_heavy) for it in tracked.shares)
+
+    def _pause(self, error: PenstockError) -> None:
+        """Give up the batches for which this refusal is final, and try the others again later."""
+        now_ms = self._connection.now_ms()
+        for owner in dict.fromkeys(each.owner for each in self._waiting):
+            owner.send_open()  # Its messages now share the fate and the deadline of the backlog.
+        self._give_up_final(error, now_ms)
+        if not self._waiting:
+            return
+        self._alarm.set(self._pause_ms)
+        self._pause_ms = min(2 * self._pause_ms, PAUSE_MAX_MS)
+        if self.is_full and self._inputs.reads(self.queue):
+            for tracked in [*self._waiting]:
+                tracked.announce()
+        is_at_risk = self._waiting[0].is_bypassed
+        if now_ms >= self._warn_ms and (is_at_risk or self._pause_ms == PAUSE_MAX_MS):
+            self._warn_ms = now_ms + WARN_MS
+            log.warning(CIRCULAR if is_at_risk else WAITING, self.queue, error)
+
+    def _give_up_final(self, error: PenstockError, now_ms: int) -> None:
+        if error.retryable or isinstance(error, errors.SessionExpired):
+            self._missing_ms = None
+        elif self._missing_ms is None:
+            self._missing_ms = now_ms
+        # A blocked `send` would keep the program from stopping.
+        is_over = isinstance(error, OUTAGES) or (self.backlog.is_heavy and self._inputs.is_stopping)
+        oldest, final = self._inputs.find_oldest(), dict[TrackedBatch, bool]()
+        for tracked in self._waiting:
+            is_late = self._missing_ms is not None and now_ms - max(self._missing_ms, tracked.parked_ms) >= MISSING_MS
+            if is_late or is_over or tracked.is_asked or not self._may_be_owed(tracked, oldest):
+                final[tracked] = is_late
+        self._waiting = deque(each for each in self._waiting if each not in final)
+        if lost := sum(each.left for each in final if each.is_bypassed):
+            log.error(LOST, lost, self.queue)
+        for tracked, is_late in final.items():
+            self._give_up(tracked, error, blames_input=is_late)
