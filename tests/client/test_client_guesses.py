@@ -22,3 +22,11 @@ def test_an_awaited_connect_names_connect_async(daemon: PrivateDaemon) -> None:
         (await asyncio.sleep(0, penstock.connect(daemon.endpoint))).close()
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("kind", [penstock.Client, penstock.AsyncClient])
+@pytest.mark.parametrize(("guess", "right"), [("publish", "producer"), ("subscribe", "consumer")])
+def test_a_guessed_method_names_the_right_call(kind: type, guess: str, right: str) -> None:
+    with pytest.raises(AttributeError, match=rf"client\.{right}\("):
+        getattr(object.__new__(kind), guess)
+    assert not hasattr(kind, guess)
