@@ -9,6 +9,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from itertools import count
+from threading import local
 from types import TracebackType
 from typing import Any
 
@@ -91,10 +92,11 @@ class SimulatedSocket:
             self.replies.clear()
 
 
-class Calls:
+class Calls(local):
     """A replacement for a client connection's lock. No real lock is needed, because only one thread runs at a time.
 
     Entering and leaving the block are the points at which the simulation can pause the process or inject a fault.
+    Each thread has its own depth, so that a thread that waits within the block does not hide the calls of the others.
     """
 
     def __init__(self, process: Process) -> None:
