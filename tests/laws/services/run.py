@@ -5,6 +5,7 @@ import time
 import traceback
 from contextlib import nullcontext
 from functools import partial
+from itertools import count
 from pathlib import Path
 from pkgutil import resolve_name
 
@@ -33,6 +34,17 @@ class ServiceWorld(World):
         return self.processes[-1].is_over
 
 
+class PlannedFault(Faults):
+    """The plan's fault. The calls of all threads count together, because a single thread may make very few."""
+
+    def __init__(self, plan: Plan) -> None:
+        super().__init__(plan.seed, (), [f"service@{plan.moment}={plan.event}"] if plan.event in FAULTS else [])
+        self._calls = count(1)
+
+    def at(self, *_):
+        return super().at("service", next(self._calls))
+
+
 def play(plan: Plan, bug: str = "", story: Path | None = None) -> dict[str, list[str]]:
     """Return the violations by law. `bug` names a `PlantedBug`, and `story` is a file for the run's events."""
     with planted(resolve_name(bug)) if bug else nullcontext(), quiet():
@@ -58,9 +70,7 @@ def reduced(plan: Plan, law: str, bug: str = "") -> Plan:
 
 def record(plan: Plan, story: Path | None = None) -> History:
     history = History(plan)
-    thread = "service.1" if plan.style == "sync" and plan.receive in ("workers", "run_workers") else "service"
-    faults = Faults(plan.seed, (), [f"{thread}@{plan.moment}={plan.event}"] if plan.event in FAULTS else [])
-    world = ServiceWorld(plan.seed, faults, lambda *_: False, is_told=story is not None)
+    world = ServiceWorld(plan.seed, PlannedFault(plan), lambda *_: False, is_told=story is not None)
     with simulated(world), world:
         try:
             world.run_alone("setup", partial(fill, plan))

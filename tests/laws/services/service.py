@@ -61,7 +61,11 @@ class Service:
                 await self.handle(messages)
 
     async def handle_one(self, message):
-        await self.handle([message])
+        try:
+            await self.handle([message])
+        except (penstock.QueueFull, penstock.NotFound):
+            self.chain = object()  # The program was told that its send failed, so later sends may overtake that one.
+            raise
 
     async def handle(self, messages):
         plan, later = self.plan, []
@@ -107,7 +111,6 @@ class Service:
             except penstock.QueueFull:
                 self.history.restarts.append("told of a full queue")
                 if self.uses_run:
-                    self.chain = object()  # The program gives this input up, so the next input may overtake it.
                     raise
                 await self.style.sleep(0.3 + random.random())
 

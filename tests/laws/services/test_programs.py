@@ -1,0 +1,49 @@
+"""Generated services obey the laws in the simulator."""
+
+import pytest
+
+from laws.services.plan import CHOICES, CONCURRENT, draw
+from laws.services.run import play
+
+pytestmark = pytest.mark.slow
+
+SEEDS = range(80)
+# Combinations that have broken a law, and that few seeds draw.
+DELICATE = [
+    *({"receive": way, "settle": "flush_ack", "limit": "max_messages", "work_after": 0.01} for way in CONCURRENT),
+    {"keyed": True, "linger": 2},
+    {"send": "shared_ids"},
+    {"send": "send_many", "limit": "max_messages"},
+    {"send": "outputs", "limit": "max_messages"},
+    {"send": "with_producer", "bad": "too_large"},
+]
+
+
+def check(plan):
+    command = f"PYTHONPATH=tests python -P -m laws.command --subject services --seed {plan.seed}"
+    assert play(plan) == {}, f"repeat: {command} --set base=manual {plan}"
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_generated_service_obeys_the_laws(seed):
+    check(draw(seed))
+
+
+@pytest.mark.parametrize("style", CHOICES["style"])
+@pytest.mark.parametrize("parts", DELICATE, ids=lambda parts: "-".join(map(str, parts.values())))
+def test_a_delicate_service_obeys_the_laws(parts, style):
+    check(draw(0, "manual", style=style, **parts))
+
+
+def test_the_fixed_seeds_draw_every_choice():
+    plans = [draw(seed) for seed in SEEDS]
+    for part, values in CHOICES.items():
+        assert {getattr(plan, part) for plan in plans} == set(values)
+
+
+def test_a_seed_repeats_its_story(tmp_path):
+    plan = draw(1, "manual", receive="workers", event="kill_worker", limit="max_messages")
+    first, second = tmp_path / "first", tmp_path / "second"
+    assert play(plan, story=first) == play(plan, story=second)
+    assert first.read_text() == second.read_text()
+    assert "* is killed" in first.read_text()
