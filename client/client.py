@@ -36,7 +36,7 @@ from .jobs.schedules import Schedules
 from .jobs.spec import TaskLike
 from .jobs.submit import Gather
 from .messages.base_consumer import TaskNames
-from .messages.batcher import BATCH_BYTES, BATCH_MAX
+from .messages.batch import BATCH_BYTES, BATCH_MAX
 from .messages.consumer import Consumer, Message
 from .messages.events import Watch
 from .messages.producer import Producer

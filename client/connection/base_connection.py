@@ -30,7 +30,6 @@ from .io_loop import IoLoop
 from .steps import Steps, Wait
 
 if TYPE_CHECKING:
-    from ..messages.tracked_sends import SendTracker
     from ..tracing import Tracing
 
 IMPATIENT_SLACK_MS = 500
@@ -78,7 +77,7 @@ class BaseConnection(ABC):
         self.session = Session(endpoints, hello, retry_for_ms, random.Random(), self.now_ms(), known, network_id())
         self.credentials = credentials
         self.tracing: Tracing | None = None  # None if tracing is off
-        self.tracker: SendTracker | None = None  # None until the client has a consumer
+        self.tracker: object = None  # None until the client has a consumer; `find_tracker` gives it its type
         self._endpoints, self._hello = list(endpoints), dict(hello)
         self.name: str = self._hello.get("client", "")
         self._local: Self | None = None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from .tracked_batch import TrackedBatch
+from .batch import TrackedBatch
 
 BYTES_MAX: Final = 16 << 20  # `send` waits at this size, without the batches whose receipts the application keeps.
 BATCH_OVERHEAD: Final = 1_000

@@ -22,21 +22,18 @@ from ...protocol.job_needs import ROOM, Room
 from ..connection import operations
 from ..connection.base_connection import BaseConnection
 from ..connection.steps import Deadline, Steps, Wait
-from ..types.checks import several
-from ..types.guesses import correct_guesses
+from ..types.checks import correct_guesses, several
 from . import at_exit
 from .ack_batcher import Settlement
 from .ack_sender import AckSender
 from .blame import may_be_fault_of_message
 from .delivery import Delivery
 from .held_acks import HeldAcks, Hold
-from .large_bodies import with_whole_bodies
 from .leaving import unless_abandoned
 from .message import BaseMessage, runs_of
 from .prefetch import Prefetcher
 from .receipt import BaseAckReceipt, timed_out
 from .tracked_sends import OF_THREAD, Outputs, SendTracker, Trail
-from .unsettled import UnsettledMessages
 
 M = TypeVar("M", bound=BaseMessage)
 R = TypeVar("R", bound=BaseAckReceipt)
@@ -69,6 +66,8 @@ class BaseConsumer(Generic[M, R]):
         prefetch: int | None = None,
         renew: bool = True,
     ) -> None:
+        from .unsettled import UnsettledMessages
+
         if prefetch is not None and (not isinstance(prefetch, int) or isinstance(prefetch, bool) or prefetch < 0):
             raise InvalidArgument(f"prefetch is {prefetch!r}", "give a number of messages, 0 or more, or leave it out")
         lease_ms = duration_ms(lease, "lease")
@@ -227,7 +226,11 @@ class BaseConsumer(Generic[M, R]):
                 messages = self._take(limit)
             # Another thread may have taken the messages first. In that case, wait again.
             if messages or deadline.over or self._stopped:
-                return (yield from with_whole_bodies(messages)) if self._prefetcher.has_stubs else messages
+                if not self._prefetcher.has_stubs:
+                    return messages
+                from .large_bodies import with_whole_bodies
+
+                return (yield from with_whole_bodies(messages))
 
     def _receive(self, timeout: Duration | None) -> Steps[M | None]:
         messages = yield from self._receive_many(1, timeout)

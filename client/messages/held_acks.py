@@ -17,11 +17,11 @@ from ..connection.steps import Steps, Wait
 from . import at_exit
 from .ack_batcher import Settlement
 from .ack_sender import AckSender, nack_args
+from .batch import Refusal, TrackedBatch
 from .blame import may_be_fault_of_message
 from .delivery import Delivery
 from .prefetch import Prefetcher
 from .refusals import LOOK_MS
-from .tracked_batch import Refusal, TrackedBatch
 from .tracked_sends import Outputs, Receiver
 
 HELD_MAX: Final = 10_000  # With this many held acks, a consumer hands over no further messages.

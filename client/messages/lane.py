@@ -20,10 +20,9 @@ from ..connection.alarm import Alarm
 from ..connection.base_connection import BaseConnection
 from ..session.request import Request
 from .backlog import Backlog
-from .batcher import Batch, join_batches
+from .batch import Batch, TrackedBatch, join_batches
 from .blame import MISSING_MS, never_fits
 from .refusals import LOOK_MS, WARN_MS
-from .tracked_batch import TrackedBatch
 
 PAUSE_MIN_MS: Final = 5
 PAUSE_MAX_MS: Final = 1_000
@@ -64,7 +63,7 @@ class Lane:
 
     def __init__(self, connection: BaseConnection, inputs: Inputs, queue: str, append: Append) -> None:
         self.queue = queue
-        self.backlog = Backlog()
+        self._backlog = Backlog()
         self.is_repeating = False
         self.is_full = False  # Whether the latest refusal was for a lack of room in the queue.
         self._connection, self._inputs, self._append = connection, inputs, append
@@ -81,11 +80,15 @@ class Lane:
     def is_busy(self) -> bool:
         return bool(self._flying or self._waiting)
 
+    @property
+    def is_heavy(self) -> bool:
+        return self._backlog.is_heavy
+
     def add(self, tracked: TrackedBatch) -> None:
         tracked.number = self._added = self._added + 1
         self._waiting.append(tracked)
         if self.is_repeating:
-            self.backlog.add(tracked, self._connection.now_ms())
+            self._backlog.add(tracked, self._connection.now_ms())
         elif self._is_unlimited is None and len(self._waiting) >= BUSY:
             self._is_unlimited = False
             self._connection.ask(Request("describe", {"name": self.queue}, then=self._note_limits))
@@ -164,7 +167,7 @@ class Lane:
             self._finish(tracked)
 
     def _finish(self, tracked: TrackedBatch) -> None:
-        self.backlog.discard(tracked)
+        self._backlog.discard(tracked)
         tracked.owner._finish(tracked)
         tracked.announce()
 
@@ -226,8 +229,8 @@ class Lane:
     def _repeat(self, group: list[TrackedBatch]) -> None:
         self._put_back(group)
         for tracked in group if self.is_repeating else self._waiting:
-            if tracked not in self.backlog.weights:
-                self.backlog.add(tracked, self._connection.now_ms())
+            if tracked not in self._backlog.weights:
+                self._backlog.add(tracked, self._connection.now_ms())
         self.is_repeating = self._is_barred = True
 
     def _give_up(self, tracked: TrackedBatch, error: PenstockError, blames_input: bool = False) -> None:
@@ -239,7 +242,7 @@ class Lane:
         if tracked.is_owed:
             return True
         since = self._inputs.find_oldest() if oldest is None else oldest
-        return any(it.clocks[-1] > since and (it.is_of_receiver or not self.backlog.is_heavy) for it in tracked.shares)
+        return any(it.clocks[-1] > since and (it.is_of_receiver or not self._backlog.is_heavy) for it in tracked.shares)
 
     def _pause(self, error: PenstockError) -> None:
         """Give up the batches for which this refusal is final, and try the others again later."""
@@ -265,7 +268,7 @@ class Lane:
         elif self._missing_ms is None:
             self._missing_ms = now_ms
         # A blocked `send` would keep the program from stopping.
-        is_over = isinstance(error, OUTAGES) or (self.backlog.is_heavy and self._inputs.is_stopping)
+        is_over = isinstance(error, OUTAGES) or (self._backlog.is_heavy and self._inputs.is_stopping)
         oldest, final = self._inputs.find_oldest(), dict[TrackedBatch, bool]()
         for tracked in self._waiting:
             is_late = self._missing_ms is not None and now_ms - max(self._missing_ms, tracked.parked_ms) >= MISSING_MS

@@ -9,6 +9,7 @@ from functools import partial
 from ...common.errors import Timeout
 from ..connection.base_connection import FOREVER_MS, BaseConnection
 from ..connection.steps import Steps, Wait
+from .tracked_sends import find_tracker
 
 
 def unless_abandoned(connection: BaseConnection, closing: Steps[None]) -> Steps[None]:
@@ -22,7 +23,7 @@ def unless_abandoned(connection: BaseConnection, closing: Steps[None]) -> Steps[
     is_interrupted = not isinstance(sys.exception(), Exception | None)
 
     def is_over(ready: Callable[[], object]) -> object:
-        is_leaving = is_interrupted or (connection.tracker is not None and connection.tracker.is_stopped)
+        is_leaving = is_interrupted or ((tracker := find_tracker(connection)) is not None and tracker.is_stopped)
         return ready() or (is_leaving and connection.has_long_outage)
 
     try:

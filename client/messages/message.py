@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from ...common.errors import InvalidArgument
 from ...protocol import values
 from ...protocol.headers import FROM_PARENTS, KEY, client_header, of_users
-from ..types.guesses import correct_guesses
+from ..types.checks import correct_guesses
 from ..types.headers import Header
 from .delivery import Delivery, Span
 

@@ -13,7 +13,7 @@ import logging
 import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack
+from typing import Any, Generic, TypeVar, Unpack
 
 from ...common.errors import Closed, InvalidArgument, PenstockError, TooLarge, shown
 from ...common.units import Duration, duration_ms, size_bytes
@@ -26,21 +26,18 @@ from ..connection.steps import Deadline, Steps, Wait
 from ..connection.sync_methods import SyncMethods
 from ..large.stubs import with_stubs
 from ..session.request import Request
-from ..types.checks import as_bytes, several
-from ..types.guesses import correct_guesses
+from ..types.checks import as_bytes, correct_guesses, several
 from ..types.headers import Header, Headers, many_headers, one_header, with_own, with_own_each
 from ..types.message_options import BatchOptions, Properties, SendOptions, Shape, pack_batch, pack_properties
 from ..types.queues import has_room
 from . import at_exit
-from .batcher import BATCH_BYTES, BATCH_MAX, MESSAGE_OVERHEAD, Batch, Batcher
+from .batch import BATCH_BYTES, BATCH_MAX, MESSAGE_OVERHEAD, Batch, Carrier, TrackedBatch
+from .batcher import Batcher
 from .in_order import PART_MAX, InOrder, Sent, args_of, parts
 from .leaving import unless_abandoned
 from .receipt import BaseReceipt, Receipt, timed_out
 from .refusals import LOOK_MS, REFUSED_MAX, SENDER, WARN_MS, Refusals, find_sender
-from .tracked_batch import TrackedBatch
-
-if TYPE_CHECKING:
-    from .lane import Lane
+from .tracked_sends import SendTracker, find_tracker
 
 R = TypeVar("R", bound=BaseReceipt)
 
@@ -113,10 +110,10 @@ class BaseProducer(Generic[R]):
         at_exit.register()
 
     @cached_property
-    def _lane(self) -> Lane:
+    def _lane(self) -> Carrier:
         from .lane import Lane
 
-        connection, tracker = self.connection, self.connection.tracker
+        connection, tracker = self.connection, find_tracker(self._connection)
         assert tracker is not None
         if (lane := tracker.lanes.get(self.queue)) is None:
             lane = tracker.lanes[self.queue] = Lane(
@@ -212,10 +209,10 @@ class BaseProducer(Generic[R]):
             yield Wait(self._has_room)
 
     def _has_room(self) -> bool:
-        if not self._batcher.is_crowded and not (self._batcher.parked and self._lane.backlog.is_heavy):
+        if not self._batcher.is_crowded and not (self._batcher.parked and self._lane.is_heavy):
             return True
         # A service that was told to stop has to reach the end of its loop.
-        tracker = self._connection.tracker
+        tracker = find_tracker(self._connection)
         return bool(self._connection.has_long_outage and tracker is not None and tracker.is_stopping)
 
     def _send_last(self) -> None:
@@ -236,7 +233,7 @@ class BaseProducer(Generic[R]):
         with self._lock:
             error, refused = self._refused.take_error(is_closing)
             if error is not None:
-                if (tracker := self.connection.tracker) is not None:
+                if (tracker := find_tracker(self._connection)) is not None:
                     tracker.note_raised(self, error, refused, is_closing)
                 raise error
 
@@ -273,10 +270,9 @@ class BaseProducer(Generic[R]):
             receipt = make_receipt(self, batch, index)
             if _get_sender().batch is not batch:
                 self._note_sender(batch)
-            if self._connection.tracker is not None and not self._waits_later:
-                self._connection.tracker.note_send(
-                    batch.tracked or TrackedBatch(batch, self, self._lane), index, receipt
-                )
+            tracker: SendTracker | None = self._connection.tracker
+            if tracker is not None and not self._waits_later:
+                tracker.note_send(batch.tracked or TrackedBatch(batch, self, self._lane), index, receipt)
             if batch.full or index == 0 or self._linger_ms:
                 self._added(index)
             return receipt
@@ -343,7 +339,7 @@ class BaseProducer(Generic[R]):
             at_exit.unfinished.add(self)
             batch.span = None if self._tracing is None else self._tracing.send(self.queue)
             receipt = self.RECEIPT(self, batch, 0)
-            batch.is_one_send, tracker = True, self.connection.tracker
+            batch.is_one_send, tracker = True, find_tracker(self._connection)
             if not batch.is_checked:
                 self._note_sender(batch)
                 if tracker is not None:

@@ -9,7 +9,7 @@ from ...common.errors import PenstockError, Timeout
 from ...common.units import Duration
 from ..connection.steps import Deadline, Steps, Wait
 from .ack_batcher import Settlement
-from .batcher import Batch
+from .batch import Batch
 from .held_acks import Hold
 from .refusals import note_seen
 

@@ -2,30 +2,15 @@
 
 from __future__ import annotations
 
-import itertools
 from contextvars import ContextVar
 from typing import Final
 
 from ...common.errors import PenstockError
-from .batcher import Batch
+from .batch import Batch, Sender
 
 REFUSED_MAX = 100  # the maximum number of refused batches to remember
 LOOK_MS = 1_000  # the time that the application has to look at a refusal
 WARN_MS = 60_000  # the time between two warnings about the same trouble
-
-
-_numbers = itertools.count()
-
-
-class Sender:
-    """A thread or asyncio task that sends. A task that it starts, as `wait_for` does, can flush on its behalf."""
-
-    __slots__ = ("batch", "ident", "number", "refused")
-
-    def __init__(self, ident: int) -> None:
-        self.ident, self.number = ident, next(_numbers)  # Unlike the identity, the number is never reused.
-        self.batch: Batch | None = None  # The latest batch to which the sender has added a message.
-        self.refused: dict[Batch, tuple[Refusals, PenstockError]] = {}  # The refusals that it has not been given.
 
 
 SENDER: Final = ContextVar("penstock_sender", default=Sender(0))  # noqa: B039  # The default never sends.

@@ -10,16 +10,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 from weakref import WeakKeyDictionary, WeakSet, WeakValueDictionary, ref
 
 from ...common.errors import AlreadyExists, PenstockError
-from .batcher import Batch
+from ..connection.base_connection import BaseConnection
+from .batch import Batch, BatchOwner, Caller, Carrier, Refusal, Share, TrackedBatch
 from .refusals import SENDER, find_sender
-from .tracked_batch import BatchOwner, Caller, Refusal, Share, TrackedBatch
-
-if TYPE_CHECKING:
-    from .lane import Lane
 
 
 class Receiver(Protocol):
@@ -105,7 +102,7 @@ class SendTracker:
         self.clock = 0
         self.has_sends = False
         self.consumers: WeakSet[Receiver] = WeakSet()
-        self.lanes: WeakValueDictionary[str, Lane] = WeakValueDictionary()
+        self.lanes: WeakValueDictionary[str, Carrier] = WeakValueDictionary()
         self._variable, self._identify = variable, identify
         self._has_tasks = variable is OF_TASK
         self._trails: WeakKeyDictionary[Actor, Trail] = WeakKeyDictionary()
@@ -230,6 +227,10 @@ class SendTracker:
             trail.sweep_at = 2 * len(trail.shares)
         tracked.shares.append(share := Share(tracked, self._actor.receives, SENDER.get().number))
         return share
+
+
+def find_tracker(connection: BaseConnection) -> SendTracker | None:
+    return connection.tracker if isinstance(connection.tracker, SendTracker) else None
 
 
 def _make_owed(share: Share) -> None:

@@ -2,7 +2,8 @@
 
 import pytest
 
-from penstock.client.messages.batcher import IN_FLIGHT_BYTES, IN_FLIGHT_MAX, Batch, Batcher
+from penstock.client.messages.batch import Batch
+from penstock.client.messages.batcher import IN_FLIGHT_BYTES, IN_FLIGHT_MAX, Batcher
 from penstock.client.types.headers import Header
 from penstock.common.errors import InvalidArgument, QueueFull
 

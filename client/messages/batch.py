@@ -1,21 +1,154 @@
-"""A batch that acks may depend on, and who has sent which of its messages. The connection's lock must be held."""
+"""A batch of messages, who has sent which of them, and what has become of them. The connection's lock must be held."""
 
 from __future__ import annotations
 
+import itertools
 from bisect import bisect_right
-from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 from weakref import ref
 
 from ...common.errors import AlreadyExists, PenstockError
-from .batcher import Batch
+from ..types.headers import Header
+from ..types.message_options import Shape
 
 if TYPE_CHECKING:
-    from .lane import Lane
+    from ..tracing import SendSpan
+
+BATCH_MAX = 1_000  # the default number of messages in a full batch
+BATCH_BYTES = 256 * 2**10
+MESSAGE_OVERHEAD = 16  # the approximate bytes that a message takes beyond its body
 
 # The origin (see `tracked_sends.py`) and the `Sender.number` of an asyncio task that sends or acks. Each message has
 # two of these, so they are plain tuples of numbers, which the garbage collector ignores.
 Caller = tuple[object, int]
+
+
+_numbers = itertools.count()
+
+
+class Sender:
+    """A thread or asyncio task that sends. A task that it starts, as `wait_for` does, can flush on its behalf."""
+
+    __slots__ = ("batch", "ident", "number", "refused")
+
+    def __init__(self, ident: int) -> None:
+        self.ident, self.number = ident, next(_numbers)  # Unlike the identity, the number is never reused.
+        self.batch: Batch | None = None  # The latest batch to which the sender has added a message.
+        # The refusals that the sender has not been given, each with the `Refusals` of its producer.
+        self.refused: dict[Batch, tuple[object, PenstockError]] = {}
+
+
+class Batch:
+    """Messages that are published together. Once `done`, it has the `offset` of its first message, or an `error`."""
+
+    __slots__ = (
+        "answer",
+        "bodies",
+        "born_ms",
+        "done",
+        "error",
+        "error_seen",
+        "full",
+        "headers",
+        "is_checked",
+        "is_one_send",
+        "log_index",
+        "max_bytes",
+        "max_messages",
+        "offset",
+        "senders",
+        "sent",
+        "shape",
+        "size",
+        "span",
+        "times",
+        "tracked",
+    )
+
+    def __init__(
+        self,
+        shape: Shape | None = None,
+        born_ms: int = 0,
+        max_messages: int = BATCH_MAX,
+        max_bytes: int = BATCH_BYTES,
+    ) -> None:
+        self.bodies: list[bytes] = []
+        self.headers: list[Header] | None = None  # None if no message has headers
+        self.shape = shape  # the send options that all messages of the batch share, or None
+        self.times: list[int] = []  # each message's delay or due time, if the messages have one (`shape.clock`)
+        self.size = 0
+        self.max_messages, self.max_bytes = max_messages, max_bytes
+        self.full = False  # true if the batch must be sent before another message is added
+        self.born_ms = born_ms
+        self.sent = False
+        self.done = False
+        self.offset = -1
+        self.log_index = 0  # the index of the log entry that stores the batch
+        self.answer: Mapping[str, Any] = {}
+        self.error: PenstockError | None = None
+        self.error_seen = False  # true once the error has been raised to the application
+        self.span: SendSpan | None = None  # the tracing span, or None if tracing is off
+        self.is_checked = False  # true if Penstock itself sends the batch, and so will look at its receipt
+        self.is_one_send = False  # true if index 0 and its receipt stand for all messages, as after `send_many`
+        self.senders: list[Sender] = []  # the threads or tasks that have added messages, until they know the outcome
+        self.tracked: TrackedBatch | None = None  # set while acks may depend on the batch, and after a refusal
+
+    def add(self, body: bytes, size: int, header: Header = None) -> int:
+        """Add a message of `size` bytes, and return its index in the batch."""
+        bodies = self.bodies
+        index = len(bodies)
+        bodies.append(body)
+        if header is not None:
+            self._add_header(index, header)
+        self.size = total = self.size + size + MESSAGE_OVERHEAD
+        if total >= self.max_bytes or index + 1 >= self.max_messages:
+            self.full = True
+        return index
+
+    def _add_header(self, index: int, header: Header) -> None:
+        if self.headers is None:
+            self.headers = [None] * index
+        else:
+            self.headers += [None] * (index - len(self.headers))
+        self.headers.append(header)
+
+    def all_headers(self) -> list[Header] | None:
+        """Return a header entry for each message, or None if no message has headers."""
+        if self.headers is not None:
+            self.headers += [None] * (len(self.bodies) - len(self.headers))
+        return self.headers
+
+    def properties(self) -> Mapping[str, Any]:
+        """Return the messages' options as arguments of the `append` request."""
+        if self.shape is None:
+            return {}
+        args, clock = self.shape
+        if not clock:
+            return args
+        return {**args, clock: self.times[0] if len(set(self.times)) == 1 else self.times}
+
+    @property
+    def ids(self) -> Sequence[str]:
+        return () if self.shape is None else self.shape.args.get("ids", ())
+
+    def find_shared_options(self) -> Mapping[str, Any] | None:
+        """Return what batches must have in common to share a request, or None if this batch needs its own."""
+        options = {**self.properties(), "ids": bool(self.ids)}
+        is_own = self.is_checked or self.span is not None or "once" in options or list in map(type, options.values())
+        return None if is_own else options
+
+
+def join_batches(batches: Sequence[Batch]) -> Batch:
+    """Return a new batch with the messages of batches that can share a request."""
+    ids = [id for each in batches for id in each.ids]
+    joined = Batch(Shape({**batches[0].properties(), **({"ids": ids} if ids else {})}))
+    joined.size, joined.is_one_send = sum(each.size for each in batches), True
+    for each in batches:
+        joined.bodies += each.bodies
+    if any(each.headers for each in batches):
+        joined.headers = [it for each in batches for it in each.all_headers() or [None] * len(each.bodies)]
+    return joined
 
 
 class Part(NamedTuple):
@@ -31,8 +164,6 @@ class Part(NamedTuple):
 class BatchOwner(Protocol):
     """The interface of the producer that has made a batch."""
 
-    queue: str
-
     def send_open(self) -> None:
         """Send the open batch without waiting for more messages."""
 
@@ -47,6 +178,24 @@ class BatchOwner(Protocol):
 
     def _finish(self, tracked: TrackedBatch) -> None:
         """Note that each message of a batch is durable or finally refused."""
+
+
+class Carrier(Protocol):
+    """The interface of the `Lane` that sends a batch."""
+
+    queue: str
+    is_full: bool
+    is_repeating: bool
+
+    @property
+    def is_busy(self) -> bool: ...
+
+    @property
+    def is_heavy(self) -> bool: ...
+
+    def add(self, tracked: TrackedBatch) -> None: ...
+
+    def end_pause(self) -> None: ...
 
 
 class Share:
@@ -108,7 +257,7 @@ class Refusal(NamedTuple):
 class TrackedBatch:
     """A batch in a lane. After a refusal, it may be sent in `parts`, which so far end at `cursor`."""
 
-    def __init__(self, batch: Batch, owner: BatchOwner, lane: Lane) -> None:
+    def __init__(self, batch: Batch, owner: BatchOwner, lane: Carrier) -> None:
         self.batch, self.owner, self.lane = batch, owner, lane
         batch.tracked = self
         self.shares: list[Share] = []
