@@ -5,6 +5,8 @@ from __future__ import annotations
 import inspect
 import logging
 from collections.abc import Callable
+from concurrent.futures import Future
+from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import TYPE_CHECKING, Any, Final
 
 from ...common import errors
@@ -18,11 +20,14 @@ if TYPE_CHECKING:
     from .base_consumer import BaseConsumer
 
 PAUSES_S: Final = 0.0, 0.25, 0.5, 1.0, 2.0, 3.0  # After one, two, ... different messages have failed in a row.
+RETRY_SHARE: Final = 0.25  # A retry gets this share of the pause, so that a few bad messages do not stall a service.
+FAILED_MAX: Final = 10_000
 # These errors blame no message, and the next message may fare better.
 PASSING: Final = (
     errors.QueueFull, errors.StorageFull, errors.LimitReached, errors.LeaseLost, errors.SessionExpired,
     errors.Interrupted,
 )  # fmt: skip
+UNFINISHED: Final = CoroutineType, GeneratorType, AsyncGeneratorType, Future
 FOR_ASYNCIO: Final = "for `async def`, use connect_async() and `await consumer.run(handler)`"
 
 log = logging.getLogger("penstock")
@@ -41,16 +46,14 @@ class Handling:
         self._failed: set[str] = set()
 
     def note_return(self, message: BaseMessage, value: object) -> None:
-        """Ack a message, unless its handler has merely returned work that nobody will run."""
-        if value is not None and (
-            inspect.iscoroutine(value) or inspect.isgenerator(value) or inspect.isasyncgen(value)
-        ):
+        """Ack a message, unless its handler has merely returned work that may never succeed."""
+        if value is not None and isinstance(value, UNFINISHED):
             if inspect.iscoroutine(value):
                 value.close()
             self._settle("release", message)
             raise InvalidArgument(
-                f"the handler has returned {shown(value)} without running it",
-                f"a handler must not yield, and must await each coroutine; {FOR_ASYNCIO}",
+                f"the handler has returned {shown(value)} instead of finishing its work",
+                f"to handle several messages at once, call run() in several threads or tasks; {FOR_ASYNCIO}",
             )
         self._failed.clear()
         self.pause_s = 0.0
@@ -61,11 +64,14 @@ class Handling:
         with self._consumer._lock:
             self._consumer._held.decide(error)  # The program has not dealt with a refusal that ended its handler.
         if isinstance(error, Exception) and may_be_fault_of_message(error, self._consumer._sources):
-            log.error("the handler has failed on message %s (attempt %d)", message.id, message.attempt, exc_info=error)
-            self._settle("nack", message, error)
-            if len(self._failed) < len(PAUSES_S):
+            share = RETRY_SHARE if message.id in self._failed else 1
+            if len(self._failed) < FAILED_MAX:
                 self._failed.add(message.id)
-            self.pause_s = PAUSES_S[len(self._failed) - 1]
+            self.pause_s = share * PAUSES_S[min(len(self._failed), len(PAUSES_S)) - 1]
+            pause = f"; several messages have failed in a row, so the consumer pauses for {self.pause_s:.2g} s"
+            name = f"{message.id} (attempt {message.attempt})"
+            log.error("the handler has failed on message %s%s", name, pause if self.pause_s else "", exc_info=error)
+            self._settle("nack", message, error)
             return True
         self._settle("release", message)
         if is_passing := _is_passing(error):

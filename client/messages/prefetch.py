@@ -284,6 +284,9 @@ class Prefetcher:
         # Send acks first: they may unblock deliveries, and the broker handles both requests together.
         self._ack_sender.send_open()
         credit = min(credit, self._connection.session.max_batch)
+        if self.open and self.tracker is not None:
+            # If this machine dies, the pull must end before the leases do, or their messages would fail here twice.
+            wait_ms = min(wait_ms, max(2 * self._lease_ms // 3, PAUSE_MS))
         self._requested += credit
         asked_ms = self._connection.now_ms()
         args = {**self._sources(), "lease_ms": self._lease_ms, "messages": credit, "wait_ms": wait_ms}

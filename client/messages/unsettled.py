@@ -13,7 +13,7 @@ from .ack_batcher import Settlement
 from .ack_sender import nack_args
 from .blame import MISSING_MS, may_be_fault_of_message, never_fits
 from .delivery import Delivery
-from .held_acks import HeldAcks
+from .held_acks import UNWATCHED_MS, HeldAcks
 from .refusals import LOOK_MS, WARN_MS
 
 EXPIRY_CHECKS, EXPIRY_S = 20, 0.05
@@ -45,7 +45,7 @@ class UnsettledMessages:
 
     def note_refused(self, place: Place, completion: Settlement) -> None:
         self._refused[place] = completion, self._connection.now_ms()
-        self._alarm.set(LOOK_MS)
+        self._alarm.set(UNWATCHED_MS)
 
     def settle_refused(self, is_closing: bool = False) -> None:
         """Give back or fail the messages whose outputs were refused, unless a receipt has reported that.
@@ -57,11 +57,10 @@ class UnsettledMessages:
             delivery, index = place
             if completion.error is not None and not (completion.error_seen or delivery.settled[index]):
                 is_watched = place in self.receipts or completion not in self._sender.refused
-                if not is_closing and is_watched and now_ms < refused_ms + self._lease_ms:
-                    self._alarm.set(LOOK_MS)
-                    continue
-                if not is_closing and now_ms < refused_ms + LOOK_MS // 2:
-                    self._alarm.set(LOOK_MS // 2)
+                pause_ms = UNWATCHED_MS if never_fits(completion.error) else LOOK_MS
+                left_ms = refused_ms + (self._lease_ms if is_watched else pause_ms) - now_ms
+                if left_ms > 0 and not is_closing:
+                    self._alarm.set(min(max(left_ms, UNWATCHED_MS), LOOK_MS))
                     continue
                 if self._is_permanent(completion.error, now_ms):
                     self._sender.settle("nack", (delivery, index, index + 1), nack_args(None, completion.error), None)

@@ -3,7 +3,7 @@
 import asyncio
 import inspect
 import threading
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from datetime import date
 
 import pytest
@@ -57,11 +57,11 @@ def test_only_different_failures_in_a_row_pause_the_loop(client, queue):
     with client.consumer(queue) as consumer:
         messages, pauses = [consumer.receive(60) for _ in range(9)], []
         handling = handlers.Handling(consumer, print, is_async=False)
-        for message in (messages[0], *messages[:8]):
+        for message in (messages[0], *messages[:8], messages[0]):
             assert handling.note_error(message, ConnectionError())
             pauses.append(handling.pause_s)
         handling.note_return(messages[8], None)
-    assert [*pauses, handling.pause_s] == [0, 0, 0.25, 0.5, 1, 2, 3, 3, 3, 0]
+    assert [*pauses, handling.pause_s] == [0, 0, 0.25, 0.5, 1, 2, 3, 3, 3, 0.75, 0]
 
 
 @pytest.mark.parametrize("run", [run_in_a_thread, run_in_a_loop])
@@ -91,7 +91,15 @@ def interrupt(message):
 
 @pytest.mark.parametrize(
     "handler",
-    [coroutine_function, lambda it: coroutine_function(message=it), generator_function, None, lambda: 1, interrupt],
+    [
+        coroutine_function,
+        lambda it: coroutine_function(message=it),
+        generator_function,
+        lambda _: Future(),
+        None,
+        lambda: 1,
+        interrupt,
+    ],
 )
 def test_a_handler_that_cannot_run_costs_no_message(client, queue, handler):
     fill(client, queue, 1)

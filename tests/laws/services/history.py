@@ -22,6 +22,7 @@ class History:
     # For each queue and offset, an index into `sent`.
     arrived: dict[str, dict[int, int]] = field(default_factory=lambda: defaultdict(dict))
     dead: set[int] = field(default_factory=set)
+    crashed_on: set[int] = field(default_factory=set)  # The inputs whose handler has raised for a missing queue.
     left: int = 0  # The number of inputs that are not settled in the end.
     # Why the program began again: it had ended, or had been told of a full queue.
     restarts: list[str] = field(default_factory=list)

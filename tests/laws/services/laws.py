@@ -20,8 +20,8 @@ def forwarded(history: History) -> Iterator[str]:
 
 
 def innocent(history: History) -> Iterator[str]:
-    """Only bad inputs die."""
-    if good := history.dead - history.plan.bad_inputs:
+    """Only bad inputs die, and inputs on which the program has crashed, since they may have named the missing queue."""
+    if good := history.dead - history.plan.bad_inputs - history.crashed_on:
         yield f"the good inputs {sorted(good)} are dead"
 
 

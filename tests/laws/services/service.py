@@ -108,6 +108,9 @@ class Service:
         while True:
             try:
                 return await self.forward(message, number)
+            except penstock.NotFound:
+                self.history.crashed_on.add(number)
+                raise
             except penstock.QueueFull:
                 self.history.restarts.append("told of a full queue")
                 if self.uses_run:
