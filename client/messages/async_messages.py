@@ -100,7 +100,7 @@ class AsyncProducer(AsyncMethods, BaseProducer[AsyncReceipt], AsyncClosing):
     close = awaited(Producer.close)
 
     def _identify(self) -> int:
-        return id(asyncio.current_task())
+        return id(asyncio.current_task(self._connection._loop))
 
 
 class AsyncMessage(BaseMessage):
@@ -179,7 +179,8 @@ class AsyncConsumer(AsyncMethods, BaseConsumer[AsyncMessage, AsyncAckReceipt], A
         return _Messages(self)
 
     def _make_tracker(self) -> SendTracker:
-        return SendTracker(OF_TASK, lambda: id(asyncio.current_task()))
+        loop = self._connection._loop  # Looking up the running loop would cost a system call.
+        return SendTracker(OF_TASK, lambda: id(asyncio.current_task(loop)))
 
     ack = awaited(Consumer.ack, AsyncAckReceipt)
     ack_many = awaited(Consumer.ack_many, AsyncAckReceipt)

@@ -160,11 +160,12 @@ class SendTracker:
             for share in reversed(trail.shares.values()):
                 if share.clocks[-1] < since:
                     break
-                if share.is_open:
+                batch = share.tracked.batch
+                if not batch.done or (batch.error is not None and share.is_open):
                     found.append(share)
         if not found:
             return None
-        for share in reversed(found):
+        for share in found if len(found) == 1 else reversed(found):
             if not share.tracked.is_owed:
                 _make_owed(share)
         outputs = Outputs(found, since, self.clock)
