@@ -83,6 +83,9 @@ class AsyncConnection(BaseConnection):
     def notify(self) -> None:
         self._from_anywhere(self._wake)
 
+    def identify_task(self) -> int:
+        return id(asyncio.current_task(self._loop))  # Looking up the running loop would cost a system call.
+
     def check_loop(self) -> None:
         if asyncio.get_running_loop() is not self._loop:
             raise InvalidArgument("this client belongs to another event loop", "connect in the loop that uses it")

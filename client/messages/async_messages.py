@@ -99,8 +99,8 @@ class AsyncProducer(AsyncMethods, BaseProducer[AsyncReceipt], AsyncClosing):
     flush = awaited(Producer.flush)
     close = awaited(Producer.close)
 
-    def _identify(self) -> int:
-        return id(asyncio.current_task(self._connection._loop))
+    def _make_identify(self) -> Callable[[], int]:
+        return self._connection.identify_task
 
 
 class AsyncMessage(BaseMessage):
@@ -179,8 +179,7 @@ class AsyncConsumer(AsyncMethods, BaseConsumer[AsyncMessage, AsyncAckReceipt], A
         return _Messages(self)
 
     def _make_tracker(self) -> SendTracker:
-        loop = self._connection._loop  # Looking up the running loop would cost a system call.
-        return SendTracker(OF_TASK, lambda: id(asyncio.current_task(loop)))
+        return SendTracker(OF_TASK, self._connection.identify_task)
 
     ack = awaited(Consumer.ack, AsyncAckReceipt)
     ack_many = awaited(Consumer.ack_many, AsyncAckReceipt)

@@ -201,7 +201,7 @@ class Carrier(Protocol):
 class Share:
     """The messages that one actor has added to one batch: their indexes, and the clock at each of them."""
 
-    __slots__ = ("callers", "clocks", "indexes", "is_of_receiver", "sender", "told", "tracked")
+    __slots__ = ("callers", "clocks", "flushed", "indexes", "is_of_receiver", "sender", "told", "tracked")
 
     def __init__(self, tracked: TrackedBatch, is_of_receiver: bool, sender: int) -> None:
         self.tracked = tracked
@@ -210,6 +210,7 @@ class Share:
         self.clocks: list[int] = []
         self.indexes: list[int] = []
         self.callers: dict[int, Caller] = {}  # By index. Only asyncio tasks have shares in common.
+        self.flushed: set[int] = set()  # The senders for whom a later `flush` says nothing about this batch.
         self.told: set[tuple[int, str]] = set()  # The senders that have been given a refusal, and its code.
 
     def between(self, since: int, until: int) -> list[int]:

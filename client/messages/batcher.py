@@ -58,9 +58,9 @@ class Batcher:
         if batch is self.open:
             self.open = None
         batch.sent = True
-        self.in_flight[batch] = None
+        is_alone, self.in_flight[batch] = not self.in_flight, None
         self.in_flight_bytes += batch.size
-        if len(self.in_flight) >= IN_FLIGHT_MAX or self.in_flight_bytes >= IN_FLIGHT_BYTES:
+        if not is_alone or self.in_flight_bytes >= IN_FLIGHT_BYTES:
             self._count()
 
     def park(self, batch: Batch) -> None:

@@ -98,6 +98,8 @@ class Prefetcher:
         self._renew_ms = self._pull_ms = self._look_ms = NEVER_MS
         self._announced_ms = 0  # when the broker last announced a large delivery
         self._receivers = 0  # the number of waiting `receive` calls (prefetch=0 only)
+        # The receives whose leases have ended. Their sends keep their order until the receiver asks for more.
+        self._lost_takes: list[tuple[int, Trail]] = []
         self._closed = False
         connection.timers.append(self)
         connection.on_session_lost.append(self._session_lost)
@@ -238,7 +240,7 @@ class Prefetcher:
 
     def find_oldest(self, trail: Trail | None) -> int | None:
         """Return the tracker's clock at the oldest receive, by this trail or any, whose message is still in hand."""
-        clocks = []
+        clocks = [at for at, receiver in self._lost_takes if receiver.asked_at == at and trail in (None, receiver)]
         for delivery in self.open.values():
             index = -1
             while delivery.takes and (index := delivery.settled.find(0, index + 1, delivery.taken)) >= 0:
@@ -393,6 +395,8 @@ class Prefetcher:
         if lost:
             error = delivery.why_lost(0)
             self.lost += lost
+            takes = [*self._lost_takes, *(take[1:3] for take in delivery.takes)]
+            self._lost_takes = [(clock, trail) for clock, trail in takes if trail.asked_at == clock and trail.actor()]
             self.lost_error = self.lost_error or error
             log.warning("%d received messages were lost: %s", lost, error)
         self.pull_if_low()

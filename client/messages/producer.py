@@ -63,7 +63,7 @@ def _append(
     """Send `count` messages of a batch from the index `first` on."""
     bodies, properties = batch.bodies, NO_ARGS if batch.shape is None else batch.properties()
     headers = None if batch.headers is None else batch.all_headers()
-    if count < len(bodies):
+    if batch.tracked is not None and count < len(bodies):
         bodies, headers = bodies[first : first + count], headers and headers[first : first + count]
         properties = args_of(properties, range(first, first + count))
     if batch.span is None:
@@ -105,6 +105,7 @@ class BaseProducer(Generic[R]):
         self._batcher = Batcher(self._linger_ms, min(batch_max, session.max_batch), batch_size)
         self._dead: PenstockError | None = None
         self._refused = Refusals()
+        self._identify = self._make_identify()
         self._waits_later = False  # true for the producer of an executor, which reads all its receipts
         self._warn_ms = 0
         at_exit.register()
@@ -121,8 +122,9 @@ class BaseProducer(Generic[R]):
             )
         return lane
 
-    def _identify(self) -> int:
-        return threading.get_ident()
+    def _make_identify(self) -> Callable[[], int]:
+        """Return a function that identifies the calling thread or task."""
+        return threading.get_ident
 
     @cached_property
     def _log_alarm(self) -> Alarm:
@@ -268,19 +270,17 @@ class BaseProducer(Generic[R]):
                 batch.times.append(time_ms)
             make_receipt = self._receipt  # `self._receipt(...)` would use Python's slower lookup for method calls
             receipt = make_receipt(self, batch, index)
-            if _get_sender().batch is not batch:
-                self._note_sender(batch)
+            if (sender := _get_sender()).batch is not batch:
+                if sender.ident != self._identify():
+                    sender = find_sender(self._identify())
+                sender.batch = batch
+                batch.senders += (sender,)
             tracker: SendTracker | None = self._connection.tracker
             if tracker is not None and not self._waits_later:
                 tracker.note_send(batch.tracked or TrackedBatch(batch, self, self._lane), index, receipt)
             if batch.full or index == 0 or self._linger_ms:
                 self._added(index)
             return receipt
-
-    def _note_sender(self, batch: Batch) -> None:
-        sender = find_sender(self._identify())
-        sender.batch = batch
-        batch.senders.append(sender)
 
     def _send_alone(self, body: bytes, header: Header, properties: Properties, once: str | None) -> R:
         """Send a message in a batch of its own, because the broker applies `id` and `once` checks to a whole batch."""
@@ -341,7 +341,7 @@ class BaseProducer(Generic[R]):
             receipt = self.RECEIPT(self, batch, 0)
             batch.is_one_send, tracker = True, find_tracker(self._connection)
             if not batch.is_checked:
-                self._note_sender(batch)
+                batch.senders = [find_sender(self._identify())]
                 if tracker is not None:
                     batch.bodies = [*batch.bodies]  # The caller may reuse its list while the batch waits.
                     tracker.note_send(TrackedBatch(batch, self, self._lane), 0, receipt)
@@ -419,7 +419,7 @@ class BaseProducer(Generic[R]):
             self._refused.add(batch, refused, is_logged=not (batch.is_checked or self._waits_later))
             self._log_alarm.set(max(LOOK_MS, self._warn_ms - self._connection.now_ms()))
         else:  # Break the cycles of references, so that the memory is freed at once.
-            batch.senders.clear()
+            batch.senders = []
             if (tracked := batch.tracked) is not None and not tracked.parts:
                 batch.tracked, tracked.shares = None, []
         if self._batcher.open is not None:

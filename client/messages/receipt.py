@@ -66,7 +66,8 @@ class BaseReceipt:
                 self._producer.send_open()
             if not (yield Wait(self.done, timeout_s)):
                 raise timed_out("the receipt of a message", timeout_s)
-        return self._answer()
+        batch = self._batch
+        return batch.offset + self._index if batch.error is None and batch.tracked is None else self._answer()
 
     def _answer(self) -> int:
         batch = self._batch

@@ -191,9 +191,9 @@ class SendTracker:
             if is_closing:
                 del trail.shares[batch]
                 continue
-            for refusal in share.find_refusals():
-                if refusal.error.code == error.code and (is_own_trail or refusal.sender == sender):
-                    refusal.mark_told()
+            senders = {each.sender for each in share.find_refusals()} if is_own_trail else {sender}
+            share.told |= {(each, error.code) for each in senders - share.flushed}
+            share.flushed |= senders
 
     def _may_be_for_hand(self, batch: Batch, trail: Trail) -> bool:
         """Return whether a batch's refused messages may have been sent for a message that the caller has in hand."""
