@@ -26,7 +26,6 @@ from ..types.checks import correct_guesses, several
 from . import at_exit
 from .ack_batcher import Settlement
 from .ack_sender import AckSender
-from .blame import may_be_fault_of_message
 from .delivery import Delivery
 from .held_acks import HeldAcks, Hold
 from .leaving import unless_abandoned
@@ -286,12 +285,10 @@ class BaseConsumer(Generic[M, R]):
             yield Wait(lambda: not self._prefetcher.pulling)
         if self._connection.dead is None and self._held.count:
             yield from self._held.finish(error)
-        is_protected = self._connection.dead is None and self._prefetcher.tracker is not None
-        if is_protected:
+        if self._connection.dead is None and self._prefetcher.tracker is not None:
             yield from self._settle_until(lambda: self._held.is_answered, None)
             with self._lock:
                 self._unsettled.settle_refused(is_closing=True)
-        if is_protected and error is not None and may_be_fault_of_message(error, self._sources):
             yield from self._unsettled.fail(error)
         if self._connection.dead is None:
             yield from self._flush(None)

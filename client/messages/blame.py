@@ -24,12 +24,15 @@ def never_fits(error: errors.PenstockError) -> bool:
     return isinstance(error, errors.TooLarge | errors.InvalidArgument | errors.AlreadyExists)
 
 
-def may_be_fault_of_message(error: BaseException, sources: Container[str]) -> bool:
-    """Return whether an exception counts against the message in hand. `sources` are the queues of its consumer."""
+def may_be_fault_of_message(error: BaseException, sources: Container[str], of_any: bool = False) -> bool:
+    """Return whether an exception counts against the message in hand, or with `of_any`, against any message.
+
+    `sources` are the queues of the consumer.
+    """
     match error:
         case BaseExceptionGroup():
-            return any(may_be_fault_of_message(each, sources) for each in error.exceptions)
-        case errors.PenstockError() if error._blames_input is not None:
+            return any(may_be_fault_of_message(each, sources, of_any) for each in error.exceptions)
+        case errors.PenstockError() if error._blames_input is not None and (error._blames_input or not of_any):
             return error._blames_input
         case errors.NotFound() | errors.PermissionDenied():
             return parse_unreadable(error.message) not in sources

@@ -75,6 +75,8 @@ class HeldAcks:
             self.connection, lambda: self.decide(vars(sys).get("last_value") if self._is_exiting else None)
         )
         self._is_exiting = False
+        self.suspects: dict[Delivery, None] = {}  # These leases are ended once their other messages are settled.
+        self._suspects_alarm = Alarm(self.connection, self._end_suspected_leases)
 
     def add(
         self,
@@ -215,7 +217,7 @@ class HeldAcks:
         inputs = Counter[Refusal]()  # How many messages each refused output may belong to.
         for hold in self._holds if refused else ():
             inputs.update(filter(is_blamed, hold.outputs.find_refusals()))
-        returned, suspects = dict[str, list[Hold]](), dict[Delivery, None]()
+        returned = dict[str, list[Hold]]()
         for hold in refused:
             unseen = [each for each in hold.outputs.find_refusals() if crash is not None or not each.is_told]
             if not unseen:
@@ -232,17 +234,25 @@ class HeldAcks:
                 self.sender._gather("nack", delivery, hold.first, hold.end, nack_args(None, cause.error), None)
             else:  # The broker finds the culprit among several messages when their lease ends, as after a crash.
                 fate = SUSPECTED
-                suspects[delivery] = None
+                self.suspects[delivery] = None
             self._remove([hold], [_make_failure(delivery, cause.error)])
             returned.setdefault(f"{fate}: {cause.error}", []).append(hold)
         self.sender.send_open()
-        for delivery in suspects:
-            if not delivery.held and not delivery.left:
-                self.sender.extend(delivery, 1)
+        if not self.consumer.closed:
+            self._end_suspected_leases()
         for reason, holds in returned.items():
             delivery, others = holds[0].delivery, sum(hold.end - hold.first for hold in holds) - 1
             name = f"{delivery.queue}/{delivery.offset_of(holds[0].first)}"
             log.warning("message %s%s %s", name, f" (and {others} more)" if others else "", reason)
+
+    def _end_suspected_leases(self) -> None:
+        for delivery in [*self.suspects]:
+            if delivery.lost_why or not (delivery.held or delivery.left):
+                del self.suspects[delivery]
+                self.sender.send_open()
+                self.sender.extend(delivery, 1)
+        if self.suspects and not self.consumer.closed:
+            self._suspects_alarm.set(UNWATCHED_MS)
 
     def _has_caused(self, refusal: Refusal, crash: BaseException | None) -> bool:
         """Return whether the program has crashed of a refusal, and would do so again with the same input."""

@@ -199,7 +199,7 @@ class SendTracker:
         """Return whether a batch's refused messages may have been sent for a message that the caller has in hand."""
         is_receiver = self._actor.receives
         since = self.find_oldest(trail if is_receiver else None)
-        return any(
+        return batch.is_checked or any(
             any(share.find_refusals(share.between(since, self.clock)))
             for share in (batch.tracked.shares if batch.tracked else ())
             if share is trail.shares.get(batch) or not (is_receiver and share.is_of_receiver)

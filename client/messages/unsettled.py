@@ -82,23 +82,28 @@ class UnsettledMessages:
         self._missing_ms[error.message] = first_ms, now_ms
         return now_ms - first_ms >= MISSING_MS
 
-    def fail(self, error: BaseException) -> Steps[None]:
-        """Fail the one message in hand. For several, end their leases, so that the broker looks for the culprit."""
-        connection, sender = self._connection, self._sender
+    def fail(self, error: BaseException | None) -> Steps[None]:
+        """Fail the one message that may have caused an exception, when the consumer is closed.
+
+        If several messages are under suspicion, end their leases, so that the broker looks for the culprit.
+        """
+        connection, sender, sources = self._connection, self._sender, self._held.consumer.queues
         with connection.lock:
-            places = self._find()
-            if len(places) == 1:
-                ((delivery, index),) = places
-                sender.settle("nack", (delivery, index, index + 1), nack_args(None, error), None)
+            places = self._find() if error is not None and may_be_fault_of_message(error, sources, of_any=True) else []
+            if error is not None and len(places) == 1 and not self._held.suspects:
+                delivery, index = places.pop()
+                if may_be_fault_of_message(error, sources):
+                    sender.settle("nack", (delivery, index, index + 1), nack_args(None, error), None)
             sender.send_open()
+            leases = sorted({delivery.lease for delivery, _ in places} | {each.lease for each in self._held.suspects})
         if len(places) > 1 and connection.stands:
             log.warning(
                 "any of %d messages of %r may have caused the exception: they are delivered again, and one at a time "
                 "if it recurs, so that only the culprit fails",
                 len(places),
-                ", ".join(self._held.consumer.queues),
+                ", ".join(sources),
             )
-            leases = sorted({delivery.lease for delivery, _ in places})
+        if leases and connection.stands:
             for _ in range(EXPIRY_CHECKS):  # Closing the client before the leases have ended would just release them.
                 if len((yield Request("extend", {"leases": leases, "lease_ms": 1})).body["lost"]) == len(leases):
                     break

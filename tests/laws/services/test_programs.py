@@ -7,7 +7,7 @@ from laws.services.run import play
 
 pytestmark = pytest.mark.slow
 
-SEEDS = (*range(80), 419, 469, 868050013, 868050066)
+SEEDS = (*range(80), 419, 469, 868050013, 868050066, 868398111, 868398427, 868398433)
 # Combinations that have broken a law, and that few seeds draw.
 DELICATE = [
     *({"receive": way, "settle": "flush_ack", "limit": "max_messages", "work_after": 0.01} for way in CONCURRENT),
