@@ -10,6 +10,7 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 from statistics import median
+from typing import Any
 
 import click
 from cells import format_cell
@@ -19,20 +20,23 @@ from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.compute.pool.config import PoolConfig
 from penstock.compute.pool.pool import spawn_pool
 
-from .tasks import WORK_VARIABLE, run_batch
+from .tasks import WORK_VARIABLE, with_ranks, without_ranks
 from .works import WORKS, Work
 
 WAIT_S = 300
 
 
-def measure_penstock(name: str) -> float:
+def measure_penstock(task: Any, name: str) -> float:
+    """Return the rate of a pool that serves only the queue of `task`, so that it has no idle processes."""
     os.environ[WORK_VARIABLE] = name
     with PrivateDaemon() as daemon, penstock.connect(daemon.endpoint) as client:
-        config = PoolConfig(daemon.endpoint, (), f"{__package__}.tasks", WORKS[name].ranks, state_dir=daemon.folder)
+        config = PoolConfig(
+            daemon.endpoint, (task.queue,), f"{__package__}.tasks", WORKS[name].ranks, state_dir=daemon.folder
+        )
         pool = spawn_pool(config, log=Path(daemon.folder, "pool.log"))
         try:
             pool.wait_ready()
-            return WORKS[name].measure(lambda jobs: run_batch.submit_many(client, jobs).results(timeout=WAIT_S))
+            return WORKS[name].measure(lambda jobs: task.submit_many(client, jobs).results(timeout=WAIT_S))
         finally:
             pool.stop()
 
@@ -56,15 +60,20 @@ def format_rate(work: Work, rates: Sequence[float]) -> str:
 def main(rounds: int, names: tuple[str, ...]) -> None:
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     os.environ["OPENBLAS_NUM_THREADS"] = "1"
-    click.echo("| | Penstock | `mpi4py.futures` | a bare MPI loop |\n|---|--:|--:|--:|")
+    click.echo("| | Penstock | Penstock without `ranks` | `mpi4py.futures` | a bare MPI loop |\n|---|--:|--:|--:|--:|")
     for name in names or WORKS:
         trials = [
-            [measure_penstock(name), *measure_control("futures", name), *measure_control("bare", name)]
+            [
+                measure_penstock(with_ranks, name),
+                measure_penstock(without_ranks, name),
+                *measure_control("futures", name),
+                *measure_control("bare", name),
+            ]
             for _ in range(rounds)
         ]
-        own, *by_chunk, bare = zip(*trials, strict=True)
+        mpi, plain, *by_chunk, bare = zip(*trials, strict=True)
         futures = max(by_chunk, key=median)
-        rates = " | ".join(format_rate(WORKS[name], rate) for rate in (own, futures, bare))
+        rates = " | ".join(format_rate(WORKS[name], rate) for rate in (mpi, plain, futures, bare))
         click.echo(f"| {WORKS[name].title} | {rates} |")
 
 

@@ -11,6 +11,8 @@ from typing import Any
 from mpi4py import MPI
 from mpi4py.futures import MPICommExecutor
 
+from penstock.compute.process.startup import keep_freed_memory
+
 from .works import WORKS, Job, Work
 
 
@@ -32,7 +34,7 @@ def run_bare(work: Work, jobs: list[Job] | None) -> list[Any]:
 
 
 def wait_for_all(work: Work) -> None:
-    """Let sleeping ranks meet without spinning, because there are more of them than cores."""
+    """Let sleeping ranks meet without spinning, because there may be more of them than cores."""
     if work.sleep_s:
         barrier = MPI.COMM_WORLD.Ibarrier()
         while not barrier.Test():
@@ -40,6 +42,7 @@ def wait_for_all(work: Work) -> None:
 
 
 def main(system: str, name: str) -> None:
+    keep_freed_memory()  # Penstock's ranks have this setting, which speeds up NumPy's temporary arrays.
     work, rates = WORKS[name], []
     if system == "futures":
         backoff_s = 0.0001 if len(work.chunks) > 1 else 0.001  # Frequent polls would slow down jobs that take time.

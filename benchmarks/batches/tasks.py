@@ -1,4 +1,4 @@
-"""The task that Penstock's ranks run."""
+"""The tasks that Penstock's ranks run."""
 
 from __future__ import annotations
 
@@ -12,6 +12,11 @@ from .works import WORKS, Job
 WORK_VARIABLE = "BATCHES_WORK"
 
 
-@task(queue="batches", batch=True, ranks="all")
-def run_batch(comm: Any, jobs: list[Job]) -> list[Any]:
+@task(queue="without_ranks", batch=True)
+def without_ranks(jobs: list[Job]) -> list[Any]:
+    return WORKS[os.environ[WORK_VARIABLE]].call(jobs)
+
+
+@task(queue="with_ranks", batch=True, ranks="all")
+def with_ranks(comm: Any, jobs: list[Job]) -> list[Any]:
     return WORKS[os.environ[WORK_VARIABLE]].call(jobs)
