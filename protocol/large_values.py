@@ -111,6 +111,12 @@ def inline_size(data: bytes) -> int:
         return len(data)
 
 
+def total_inline_size(bodies: Sequence[bytes]) -> int:
+    """Return the sum of `inline_size`. For many small bodies, one search for a stub saves a call for each."""
+    size = sum(map(len, bodies))
+    return size if size < 1 << 20 and MARK not in b"".join(bodies) else sum(map(inline_size, bodies))
+
+
 def ids_in(data: bytes) -> list[str]:
     """Return the ids of the values that a body names, which is none unless it is a stub."""
     try:

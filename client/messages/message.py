@@ -148,7 +148,11 @@ def runs_of(messages: Sequence[BaseMessage]) -> list[tuple[Delivery, int, int]]:
         message = given[position]
         delivery, first = message._delivery, message._index
         length = max(1, min(len(delivery.messages) - first, total - position))
-        if length > 1 and delivery.messages[first : first + length] != given[position : position + length]:
+        # Looking at the last message first keeps many short runs from taking quadratic time.
+        is_likely = _follows(given[position + length - 1], delivery, first + length - 1)
+        if length > 1 and not (
+            is_likely and delivery.messages[first : first + length] == given[position : position + length]
+        ):
             length = 1
             while position + length < total and _follows(given[position + length], delivery, first + length):
                 length += 1

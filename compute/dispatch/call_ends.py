@@ -11,6 +11,7 @@ from operator import attrgetter
 from typing import NamedTuple
 
 from ...client.types.job_errors import reason_of
+from ...protocol.large_values import total_inline_size
 from ..protocol.frames import EndedJob, Fault, unpack
 from ..protocol.job_errors import as_shared
 from .batch_sizes import BatchSizer
@@ -39,6 +40,7 @@ class CallEnd(NamedTuple):
     results: Sequence[bytes | None] = ()
     record: Callable[[], None] = lambda: None  # Notes the runs of the jobs. It is called only if they leave the pool.
     transfer_s: float = 0.0  # The time for scattering and gathering, which are fixed costs of a batch too.
+    wait_s: float = 0.0  # The time for which the average rank has waited for the slowest rank.
     earlier: Sequence[Assignment] = ()  # Further chunks of concurrent jobs that ran in the same process.
 
     @property
@@ -128,9 +130,11 @@ class CallEnds:
             self._jobs.time_left.ran(group.task, end.seconds)
         if sizer is not None:
             self._jobs.ahead.found_short(end.seconds * len(chunk.ranks) / end.size)
+            if results := [*filter(None, end.results)]:
+                sizer.result_bytes = max(total_inline_size(results) / len(results), sizer.result_bytes / 2)
             # If the shares differ, the failures may be all jobs of the larger shares.
             if len(faults) < (end.jobs_each if end.size % len(chunk.processes) else end.size):
-                sizer.note_success(end.jobs_each, end.seconds + end.transfer_s)
+                sizer.note_success(end.jobs_each, end.seconds + end.transfer_s, end.wait_s)
             # MPI ranks that fail together may have just one job each, so that no rank has seen a whole list fail.
             if len(chunk.processes) > 1 and have_all_failed(faults, end.size):
                 faults = [*map(as_shared, faults)]
@@ -149,10 +153,14 @@ class CallEnds:
         end.record()
         self._scheduler.batches.note_end(end.chunk.chunk, end.size, bool(culprits))
         self._scheduler.ended(end.chunk.chunk, end.size, seconds)
+        undealt = self._in_flight.find_first_order(end.chunk.batch, end.first, end.size)
         messages = self._in_flight.settle(end.chunk.batch, end.first, end.size)
         for fault in culprits:
             if not fault.final:
                 self._jobs.culprits.add(messages[fault.place - end.first])
+        if undealt and not faults:  # In their order of delivery, the jobs form few ranges.
+            by_job = dict(zip(map(id, messages), results, strict=True))
+            messages, results = undealt, [by_job[id(message)] for message in undealt]
         self._jobs.settlement.settle(messages, results, faults, end.first)
 
     def _note_failure(self, end: CallEnd, sizer: BatchSizer | None) -> None:

@@ -17,6 +17,7 @@ IN_HAND_BYTES_MAX = 64 << 20  # Limits the memory for held jobs. Above it, the p
 # after BRIEF_S. An earlier request would delay their results, in the pool and in the broker.
 FEW_JOBS, BRIEF_S = 2, 0.003
 HALF_LIFE_S = 600.0
+RECENT_S = 30.0  # A queue counts as having work for this long after its latest job.
 FIRST_S = 1.0  # The assumed run time of a job until the first job from its queue has finished.
 MARGIN = 1.2  # A job is assumed to take up to this multiple of its task's longest run so far.
 
@@ -87,16 +88,21 @@ class QueueShares:
         self._weights = dict(weights)
         self._used_s = dict.fromkeys(weights, 0.0)
         self._seconds_each = dict.fromkeys(weights, FIRST_S)
+        self._latest_s = dict.fromkeys(weights, -math.inf)
         self._faded_s = 0.0  # When the totals in `_used_s` were last scaled down so that old usage counts less.
 
     def add(self, queue: str, jobs: int, seconds: float, now_s: float) -> None:
         """Record that `jobs` jobs from this queue used a total of `seconds` of rank time."""
         factor = 0.5 ** ((now_s - self._faded_s) / HALF_LIFE_S)
-        self._faded_s = now_s
+        self._faded_s = self._latest_s[queue] = now_s
         for each in self._used_s:
             self._used_s[each] *= factor
         self._used_s[queue] += seconds
         self._seconds_each[queue] += 0.2 * (seconds / jobs - self._seconds_each[queue])
+
+    def count_busy(self, held: Mapping[str, int], now_s: float) -> int:
+        """Return how many queues have work. `held` counts the pool's jobs by queue."""
+        return sum(bool(held.get(queue)) or now_s - at_s < RECENT_S for queue, at_s in self._latest_s.items())
 
     def order(self, held: Mapping[str, int]) -> list[str]:
         """Return the queues in the order in which they should get ranks. `held` counts the pool's jobs by queue."""

@@ -9,6 +9,10 @@ from typing import NamedTuple
 import pytest
 
 from penstock.compute.dispatch.batch_sizes import BatchSizer, share_of_rest
+from penstock.compute.dispatch.chunks import ChunkScheduler
+from penstock.compute.dispatch.job_source import Backlog
+from penstock.compute.dispatch.leasing import QueueShares
+from penstock.compute.dispatch.placement import Shape
 
 
 class Call(NamedTuple):
@@ -17,6 +21,7 @@ class Call(NamedTuple):
     jobs: int = 0
     seconds: float = 0.0
     has_failed: bool = False
+    wait_s: float = 0.0
 
 
 def simulate(
@@ -32,6 +37,7 @@ def simulate(
     flaky=0,
     limit_s=inf,
     clients=inf,
+    is_alone=True,
 ):
     """Return the calls that work off a backlog, in the order in which they end."""
     random, sizers = Random(seed), [BatchSizer() for _ in range(pools)]
@@ -43,17 +49,19 @@ def simulate(
             sizer.ceiling.note_failure(call.jobs)
             jobs += call.jobs
         elif call.jobs:
-            sizer.note_success(ceil(call.jobs / ranks), call.seconds)
+            sizer.note_success(ceil(call.jobs / ranks), call.seconds, call.wait_s)
         calls += [call] if call.jobs else []
         if ready := min(jobs, max(1, clients - call.jobs)):
             share = share_of_rest(ready, max(1, sizer.latest) * ranks, sum(each.jobs for each in running))
-            size = min(ready, 4096, ranks * sizer.choose(limit_s, share / ranks))
-            sizer.note_start(work := ceil(size / ranks), 1, limit_s)
+            size = min(ready, 4096, ranks * sizer.choose(limit_s, share / ranks, is_alone))
+            sizer.note_start(work := ceil(size / ranks), 1)
+            wait_s = 0.0
             if sigma:
-                work = max(sum(random.lognormvariate(-0.5, sigma) for _ in range(work)) for _ in range(ranks))
+                shares = [sum(random.lognormvariate(-0.5, sigma) for _ in range(work)) for _ in range(ranks)]
+                work, wait_s = max(shares), (max(shares) - sum(shares) / ranks) * each_s
             seconds = (fixed_s + work * each_s) * random.lognormvariate(0, 0.15) + (0 if call.jobs else load_s)
             has_failed = size > fits or (size > 1 and random.random() < flaky)
-            heapq.heappush(running, Call(call.end_s + seconds, call.pool, size, seconds, has_failed))
+            heapq.heappush(running, Call(call.end_s + seconds, call.pool, size, seconds, has_failed, wait_s))
             jobs -= size
     return calls
 
@@ -83,6 +91,37 @@ def test_a_slow_first_call_does_not_keep_batches_small():
 def test_uneven_jobs_get_batches_that_keep_the_ranks_busy():
     runs = simulate_seeds(2_400, each_s=0.02, sigma=1, ranks=16)
     assert median(3 / calls[-1].end_s for calls in runs) > 0.5  # Single jobs keep them busy for a quarter of the time.
+
+
+def test_a_wait_lengthens_calls_only_while_no_other_queue_has_work():
+    def find_length_s(is_alone):
+        runs = simulate_seeds(8_000, each_s=0.1, sigma=1, ranks=16, is_alone=is_alone)
+        return median(call.seconds for calls in runs for call in calls)
+
+    assert find_length_s(is_alone=False) < 2.3 < 3 < find_length_s(is_alone=True) < 15
+
+
+def test_a_queue_has_work_while_the_pool_holds_its_jobs_and_shortly_afterwards():
+    shares = QueueShares({"model": 1, "mail": 1, "idle": 1})
+    shares.add("mail", 1, 0.1, 1000)
+    assert [shares.count_busy({"model": 5}, now_s) for now_s in (1001, 2000)] == [2, 1]
+
+
+def make_scheduler(job_bytes):
+    """Return a scheduler of four ranks that holds one job of an MPI batch task, and knows of many more."""
+    scheduler = ChunkScheduler(4)
+    scheduler.add(1, "model", 1, job_bytes, 0, Shape(4, is_collective=True, is_batch=True, batch_max=4096))
+    scheduler.batches.backlogs["model"] = Backlog(10_000)
+    return scheduler
+
+
+@pytest.mark.parametrize(("job_bytes", "jobs"), [(10, 4), (5 << 20, 4), (50 << 20, 2)])
+def test_a_call_waits_for_slow_leases_until_every_rank_has_a_job(job_bytes, jobs):
+    scheduler = make_scheduler(job_bytes)
+    for lease in range(1, jobs):
+        assert scheduler.assign(600 * lease) == scheduler.assign(600 * lease + 599) == []
+        scheduler.join(scheduler.batches.filling.jobs, 1 + lease, 1, job_bytes)
+    assert [call.size for call in scheduler.assign(600 * jobs)] == [jobs]
 
 
 def test_waiting_clients_share_calls():

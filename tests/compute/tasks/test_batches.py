@@ -2,6 +2,7 @@
 
 import logging
 import math
+from itertools import groupby
 from random import Random
 
 import numpy as np
@@ -121,6 +122,32 @@ def test_dealing_spreads_every_run_of_neighbours(count, ranks):
     for rank in range(ranks):
         own = [dealt[place] for place in share_of(0, count, rank, ranks)]
         assert [job // ranks for job in own] == [*range(len(own))]
+
+
+@pytest.mark.parametrize(("count", "ranks"), [(1101, 2), (4096, 3)])
+def test_a_large_batch_is_dealt_in_blocks(count, ranks):
+    dealt = deal(range(count), ranks, Random(count))
+    rank_of = {dealt[place]: rank for rank in range(ranks) for place in share_of(0, count, rank, ranks)}
+    runs = [len([*run]) for _, run in groupby(rank_of[job] for job in range(count))]
+    assert max(runs) <= 16
+    assert len(runs) < count / 7
+
+
+@pytest.mark.slow
+@pytest.mark.mpi
+def test_every_rank_gets_a_large_job(desk):
+    write_task(desk, "mpi", "batch=True", "return [comm.allreduce(len(jobs))] * len(jobs)")
+    jobs = desk.client.submit_many(desk.queue, [{"mesh": bytes([n]) * 3_000_000} for n in range(6)], create=True)
+    desk.pool("--ranks=3", "--tasks=model")
+    assert jobs.results(120) == [3] * 6
+
+
+@pytest.mark.long
+def test_large_results_limit_the_size_of_a_call(desk):
+    write_task(desk, "plain", "batch=True", "time.sleep(1)", "return [(len(jobs), bytes(4 << 20)) for _ in jobs]")
+    desk.pool("--ranks=1", "--tasks=model")
+    results = desk.client.submit_many(desk.queue, [{"n": n} for n in range(70)]).results(120)
+    assert 1 < max(size for size, _ in results) <= 12
 
 
 def test_dealing_spreads_a_column_of_a_grid():
