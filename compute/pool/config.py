@@ -251,6 +251,11 @@ class PoolPlan:
         own = (task for task in self.all_tasks.values() if not pool_option(task.name))
         return bool(self.config.hosts) or any(task.collective for task in own)
 
+    @property
+    def needs_workers(self) -> bool:
+        """Return whether the pool starts its worker processes at once, instead of with the first job that needs one."""
+        return not self.needs_mpi or not all(it.collective or pool_option(it.name) for it in self.all_tasks.values())
+
     def mpi_command(self) -> list[str]:
         """Return the command that starts MPI. Raises NotFound if MPI is not installed."""
         return command_of(self.config.launcher, self.config.ranks)

@@ -129,7 +129,7 @@ class LocalRanks:
         def handle(frame: Frame) -> None:
             # A second process that claims the same rank is not registered. `MpiWorld` reports it as an MPI library
             # mismatch.
-            if frame.kind is Kind.READY and frame.rank not in self._ranks:
+            if frame.kind in (Kind.CONNECTED, Kind.READY) and frame.rank not in self._ranks:
                 self._connecting.remove(stream)
                 self._ranks[frame.rank] = _Rank(frame.size, started_ticks(frame.size) or 0, stream, connection.fileno())
                 self._hangups.watch(connection.fileno())

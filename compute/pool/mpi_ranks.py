@@ -33,7 +33,8 @@ QUICK_S = 5.0  # If the ranks die within this time and no job caused it, that co
 QUICK_DEATHS_MAX = 3
 # If more hosts than this are lost in a row, a job may be blamed, because it may be exhausting their memory.
 LOSSES_MAX = 3
-START_S = 120.0  # If the ranks have not started within this time, they are considered hung.
+START_S = 120.0  # If the ranks have not connected within this time, they are considered hung.
+LOADING_S = 60.0  # Importing the tasks has no time limit, but the log mentions it at this interval.
 # The delay before restarting the MPI ranks, in seconds, after 0, 1, and 2 or more failed starts in a row.
 BACK_OFF_S = (0.0, 0.2, 1.0)
 JOBS_NAMED = 3  # The maximum number of jobs that are named in the log line about dead ranks.
@@ -43,8 +44,8 @@ class MpiRanks:
     """Starts, monitors and restarts the MPI processes of one world.
 
     `output` receives what the processes print. `error` is the reason why the ranks cannot run, or "". `died` is called
-    whenever they die, and is told whether a host may be unreachable. If the world has not started within `trial_s`, the
-    launcher is taken to be unable to start it.
+    whenever they die, and is told whether a host may be unreachable. If the world has not connected within `trial_s`,
+    the launcher is taken to be unable to start it.
     """
 
     def __init__(
@@ -69,6 +70,7 @@ class MpiRanks:
         self._losses = 0
         self._done = 0  # The number of completed jobs at the time when a host was last lost.
         self._start_s = 0.0  # The earliest time at which the MPI processes may be started again.
+        self._remind_s = math.inf  # The time at which the log next says that the ranks are loading.
         self._kill_s = math.inf  # Once the tasks have been interrupted, the time at which the ranks are killed.
         self._unwound: set[int] = set()  # The ranks that have nothing more to clean up.
         self.is_spent = False  # Whether the MPI processes are stopped as soon as they are idle.
@@ -114,9 +116,9 @@ class MpiRanks:
             self.stop()
         elif world.foreign_library:
             raise no_common_world(self._command, self._size, world.foreign_library)
-        elif world.ready_s is None and time.monotonic() - world.started_s > self._trial_s:
+        elif world.connected < self._size and time.monotonic() - world.started_s > self._trial_s:
             raise refused(self._command, f"the ranks did not start within {self._trial_s:.0f} s")
-        elif world.ready_s is None and time.monotonic() - world.started_s > START_S:
+        elif world.connected < self._size and time.monotonic() - world.started_s > START_S:
             self.output.show()  # The launcher's output may show what the ranks are waiting for.
             log.warning("the %d MPI ranks did not start within %g s: starting them again", self._size, START_S)
             self._end(world)
@@ -124,6 +126,10 @@ class MpiRanks:
             self._end(world)
         elif self._calls.overdue_ranks(self):
             self.interrupt()
+        elif world.ready_s is None and world.connected >= self._size and (now_s := time.monotonic()) >= self._remind_s:
+            self._remind_s = now_s + LOADING_S
+            loading, took_s = self._size - len(world.places), now_s - world.started_s
+            log.info("%d of %d MPI ranks are still loading the tasks after %.0f s", loading, self._size, took_s)
 
     def forgive(self) -> None:
         """Forget the failed starts, because an unreachable host explains them."""
@@ -147,6 +153,7 @@ class MpiRanks:
     def _start_world(self) -> None:
         self.is_spent = self.knows_world_size = False
         self._kill_s, self._unwound = math.inf, set()
+        self._remind_s = time.monotonic() + LOADING_S
         try:
             self.world = self._start.world(self._selector, self.output, self._handle)
         except OSError as error:

@@ -103,6 +103,7 @@ class MpiWorld:
         self._selector = selector
         self._handle = handle
         self.places: dict[int, Place] = {}  # The places of the ranks that are ready.
+        self.connected = 0  # The number of ranks in which MPI has started.
         self._stop_s = math.inf
         self.foreign_library = ""
         self._files: set[str] = set()  # The temporary files that MPI has created and not unlinked.
@@ -155,7 +156,7 @@ class MpiWorld:
         if not cause.text:
             text = "the pool stopped the MPI ranks" if status is None else f"mpiexec {how_it_ended(status)}"
             if status is None and self.ready_s is None:
-                text = f"only {len(self.places)} of {self._size} MPI ranks had started"
+                text = f"only {self.connected} of {self._size} MPI ranks had started"
             cause = cause._replace(text=text)
         remaining = self._ranks.processes  # The ranks may outlive the launcher.
         if self._process.poll() is None:
@@ -179,6 +180,9 @@ class MpiWorld:
             self._selector.unregister(self._launcher_end)
 
     def _receive(self, frame: Frame) -> None:
+        if frame.kind is Kind.CONNECTED:
+            self.connected += 1
+            return
         if frame.kind is Kind.READY:
             # If mpiexec belongs to another MPI library than mpi4py, each process believes that it is rank 0 of 1.
             size, library, place = unpack(frame.payload)

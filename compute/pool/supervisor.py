@@ -36,6 +36,7 @@ from ..dispatch.job_source import JobSource
 from ..dispatch.leasing import QueueShares
 from ..dispatch.placement import OWN_CODE, ProcessKind
 from ..dispatch.settlement import Counters
+from ..process.forked import dismiss
 from ..process.lone_mpi import is_in_step, outside_launcher
 from ..process.memory_limit import MemoryLimit
 from ..process.resources import OF_FIRST_HOST
@@ -46,6 +47,7 @@ from ..protocol.pool_settings import END_S, VARIABLE, PoolSettings
 from ..protocol.running_slots import RunningSlots
 from ..tasks.ending import CLEANUP_S, NEVER, Ending
 from .config import ENDS_VARIABLES, PoolConfig, PoolPlan
+from .forked_workers import TITLE
 from .launcher import NoMpi, StartedWorker, environment, start_worker
 from .mpi_worlds import MpiWorlds
 from .outage_log import OutageLog
@@ -128,6 +130,8 @@ class Supervisor:
         )
         self._env = _variables(config, self._ending, tracing is not None) | {VARIABLE: settings.to_text()}
         self._workers = self._make_workers(settings)
+        self._needs_workers = plan.needs_workers
+        self._dispatcher.require_workers = self._require_workers
         self._memory = MemoryLimit()
         self._workers.why_killed = self._dispatcher.mpi.why_killed = self._memory.why_killed
         self._settings, self._of_program = settings, output
@@ -380,9 +384,16 @@ class Supervisor:
         return MpiWorlds(self._plan, self._settings, variables, *parts)
 
     def _add_workers(self) -> None:
-        """Start the missing worker processes. A pool on several hosts runs only MPI tasks, and needs none."""
-        if not self._plan.config.hosts:
+        """Start the missing worker processes. A pool of MPI tasks waits, because each worker would load its model."""
+        if self._needs_workers:
             self._workers.add(set(range(self.ranks)) - self._workers.pids.keys())
+        else:
+            dismiss(TITLE)
+
+    def _require_workers(self) -> None:
+        if not self._needs_workers:
+            self._needs_workers = True
+            self._add_workers()
 
     def _look_whether_ready(self) -> None:
         """Start dispatching jobs once all processes have imported the tasks."""

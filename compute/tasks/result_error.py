@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Sequence
 from typing import Any, Final
 
@@ -10,6 +11,14 @@ from ...common.errors import InvalidArgument
 
 DID_RUN: Final = "the function did run, so the job is not retried"
 PICKLE_HINT: Final = "; with Executor(pickled_results=True), a call may return any object"
+# How to get the rows of a value that has this method. `list` is no general advice: it gives a table's column names.
+_CONVERSIONS: Final = (
+    ("detach", "results.detach().cpu().numpy()"),
+    ("iterrows", 'results.to_dict("records")'),
+    ("to_dicts", "results.to_dicts()"),
+    ("to_list", "results.to_list()"),
+    ("__next__", "list(results)"),
+)
 
 
 class ResultError(TypeError):
@@ -35,10 +44,20 @@ def result_error_in(error: BaseException | None) -> ResultError | None:
 
 def check_batch(task: str, answers: object, count: int) -> Sequence[Any]:
     """Return what a batch task has returned for `count` jobs. Raises ResultError unless it has one result per job."""
-    if not isinstance(answers, list | tuple) or len(answers) != count:
-        got = f"{len(answers)} results" if isinstance(answers, list | tuple) else f"a {type(answers).__name__}"
-        raise ResultError(
-            f"{DID_RUN}, but batch task {task!r} returned {got} for {count} jobs: "
-            "return a list as long as its input, such as list(results)"
-        )
-    return answers
+    numpy = sys.modules.get("numpy")
+    if numpy and isinstance(answers, numpy.ndarray) and answers.ndim:
+        if len(answers) == count:
+            # Records, dates and durations cannot be sent as NumPy scalars, so they stay arrays.
+            return [answers[row, ...] for row in range(count)] if answers.dtype.kind in "VMm" else [*answers]
+        got = f"an array of shape {answers.shape}"
+    elif isinstance(answers, list | tuple):
+        if len(answers) == count:
+            return answers
+        got = f"{len(answers)} results"
+    else:
+        got = f"a {type(answers).__name__}"
+    example = next((f", such as {code}" for method, code in _CONVERSIONS if hasattr(type(answers), method)), "")
+    raise ResultError(
+        f"{DID_RUN}, but batch task {task!r} returned {got} for {count} jobs: "
+        f"return a list or a NumPy array with one row for each job{example}"
+    )

@@ -59,7 +59,7 @@ def test_a_detached_pool_works_shows_in_status_and_stops(
             window.press("q")
             assert window.await_end() == 0
         (scaled,) = shell.json("pool", "scale", "forecast", "--ranks", "2", *state)
-        assert (scaled["ranks"], len(scaled["processes"]["workers"])) == (2, 2)
+        assert (scaled["ranks"], len(scaled["processes"]["ranks"]), scaled["processes"]["workers"]) == (2, 2, [])
         other = ("--endpoint", f"ipc://{tmp_path}/other", "--timeout", "200ms")  # another broker, which is down
         refused = shell("pool", "stop", "forecast", *other, *state)
         assert (refused.returncode, shell.endpoint in refused.stderr) == (3, True)

@@ -447,7 +447,7 @@ def test_tasks_that_only_the_mpi_ranks_cannot_import_end_the_pool_with_their_las
     monkeypatch.syspath_prepend(str(tmp_path))
     run = start([], tasks="lonely_tasks", launcher="env ONLY_RANKS=1 {bin}/mpiexec -n {ranks}")
     run.until(lambda: run.errors, "the pool to give up")
-    assert "the MPI ranks died 3 times during startup: mpiexec exited with status " in run.errors[0]
+    assert "the MPI ranks died 3 times during startup: MPI rank " in run.errors[0]
     assert "not among MPI ranks" in run.errors[0]
 
 

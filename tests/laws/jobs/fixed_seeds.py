@@ -15,6 +15,8 @@ WANTED = [
     {"spread": "all", "sharing": "queue"},
     {"kind": "collective", "trouble": "none", "sharing": "queue"},
     {"pools": 2, "hosts": 1},
+    {"kind": "batch", "returns": "array"},
+    {"kind": "mpi_batch", "returns": "array", "sharing": "keys"},  # Without the second queue, all tasks have `ranks`.
 ]
 
 

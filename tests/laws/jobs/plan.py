@@ -43,6 +43,7 @@ CHOICES = {
     "hang_in": ("sleep", "child", "thread", "executor"),
     "cost": ("fixed", "uneven", "straggler"),  # A straggler runs for as long as other work can go on.
     "sharing": ("keys", "priority", "tenant", "queue"),  # The jobs have keys, or this is the newcomer's advantage.
+    "returns": ("list", "array"),  # What a batch task returns.
     "event": ("none", "cancel", "kill", "stop", "drain", "restart"),
 }
 
@@ -59,6 +60,7 @@ class Plan:
     cost: str
     sharing: str
     event: str
+    returns: str
     max_failures: int
     time_limit: float | None
     retry_delay: float
@@ -106,6 +108,7 @@ def draw(seed: int, **changes: object) -> Plan:
 
     kind = pick("kind", (*KINDS, "batch", "async"))
     is_batch = "batch" in KINDS[kind]
+    pick("returns", CHOICES["returns"] if is_batch else ["list"])
     further = (*BATCH_TROUBLES, "fail_list") if is_batch else ("hang",) if kind == "async" else ()
     trouble = pick("trouble", (*TROUBLES, "hang", *further))
     spread = pick("spread", ["few"] * 4 + ["all", "tail"] if trouble in DEADLY - {"break"} else ["few"])

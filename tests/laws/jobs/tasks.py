@@ -1,6 +1,7 @@
 """The tasks module of the pools. It follows plan.json in the working directory, and logs each call to calls.jsonl.
 
-Pools of earlier releases import it too, so it uses only public names of Penstock.
+Pools of earlier releases import it too, so it uses only public names of Penstock. Before 0.8.0, they need
+`--set returns=list`.
 """
 
 import gc
@@ -27,6 +28,8 @@ is_broken = False
 # Processes are often replaced, so they import only what their plan needs.
 if PLAN.kind == "async":
     import asyncio
+if PLAN.returns == "array":
+    import numpy
 if PLAN.hang_in in ("child", "executor"):
     from concurrent.futures import ProcessPoolExecutor
     from multiprocessing import get_context
@@ -193,14 +196,18 @@ def run_collective(comm, n):
     return sum(run_jobs([n] if comm.rank == 0 else [], [n]))
 
 
+def as_returned(results):
+    return numpy.array(results) if PLAN.returns == "array" else results
+
+
 def run_batch(jobs):
     own = [job["n"] for job in jobs]
-    return run_jobs(own, own)
+    return as_returned(run_jobs(own, own))
 
 
 def run_mpi_batch(comm, jobs):
     own = [job["n"] for job in jobs]
-    return run_jobs(own, [job for part in comm.allgather(own) for job in part])
+    return as_returned(run_jobs(own, [job for part in comm.allgather(own) for job in part]))
 
 
 def run_other(n, seconds=0):
