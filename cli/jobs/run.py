@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ...client.jobs.commands import COMMANDS_QUEUE, command_job, other_executable, whole_environment
+from ...client.jobs.packed_jobs import PackedJobs
 from ...client.jobs.spec import JobSpec
 from ...common.errors import InvalidArgument
 from ...protocol.headers import COMMAND, EXECUTABLE, KEEP_OUTPUT
@@ -26,7 +27,6 @@ from ..common.options import Command, Options, complete_names
 from .from_table import SHOWN_MAX, Source, opened, print_dry_run, table_flags
 from .notify import check_notify, notify_option, watch_submitted
 from .outputs import Outputs
-from .packed_jobs import PackedJobs
 from .placeholders import (
     LISTS,
     PARALLEL,

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from ...client.jobs.packed_jobs import PackedJobs
 from ...client.jobs.spec import JobSpec
 from ...common.errors import InvalidArgument
 from ...common.text.decoding import text_lines
@@ -32,7 +33,6 @@ from ..common.once import once_option
 from ..common.options import DEMO_TASKS, Command, Options, complete_names, duration
 from .from_table import SHOWN_MAX, Source, print_dry_run, table_flags
 from .notify import check_notify, notify_option, watch_submitted
-from .packed_jobs import PackedJobs
 from .results import note_other_code, print_results
 from .submitted import LINE, NUMBER, check_max_dead, ids_in, limit_dead, note_retention, print_ids, stored_jobs
 

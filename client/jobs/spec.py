@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache, partial
 from typing import Any, Final, NamedTuple, Protocol, TypeVar, cast
@@ -142,15 +142,18 @@ class JobSpec(NamedTuple):
         spec = self.with_headers(headers)
         return spec.with_inputs(inputs) if has_inputs else spec, bodies
 
-    def for_rows(self, rows: Any) -> tuple[JobSpec, list[Any]]:
-        """Like `for_calls`, but take a dictionary of arguments for each job, or a data frame."""
+    def for_rows(self, rows: Any) -> tuple[JobSpec, Iterable[Any]]:
+        """Like `for_calls`, but take a dictionary for each job, or a data frame. A generator becomes `PackedJobs`."""
+        if not (isinstance(rows, list | tuple) or is_frame(rows)):
+            from .packed_jobs import pack_rows
+
+            return pack_rows(self, rows, self.source)
         signature = getattr(self.source, "_signature", None) if is_frame(rows) else None
         if is_frame(rows):
             from .frames import rows_of
 
             blanks = {name: None for name in (signature.blanks if signature else ()) if name in rows.columns}
             rows = [blanks | row for row in rows_of(rows, self.options.get("labels"))]
-        rows = several(rows, "arguments", "dictionaries, one for each job")
         check = None if signature else getattr(self.source, "_plain_check", None)
         if check and {*map(type, rows)} == {dict} and not contains(rows, Handle):
             with suppress(InvalidArgument):  # The slower way below names the job that is wrong.

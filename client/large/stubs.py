@@ -46,7 +46,7 @@ def with_stubs(
     try:
         for body in bodies:
             pieces: list[Piece] = []
-            for item, is_large in _items(body, least) if len(body) >= least and not is_stub(body) else ():
+            for item, is_large in split_body(body, least) if len(body) >= least and not is_stub(body) else ():
                 ref = Ref(f"{user}/{sha256(item).hexdigest()[:32]}", len(item)) if is_large else None
                 if ref is not None and ref.id not in claimed:
                     parts.count_claim(connection, ref.id)
@@ -59,7 +59,7 @@ def with_stubs(
         parts.release(connection, claimed)
 
 
-def _items(body: bytes, least: int) -> Iterator[tuple[memoryview, bool]]:
+def split_body(body: bytes, least: int) -> Iterator[tuple[memoryview, bool]]:
     """Cut a body into large items and the bytes between them. The latter have less than `least` bytes together."""
     view, at = memoryview(body), 0
     try:

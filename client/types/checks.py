@@ -16,13 +16,16 @@ def several(given: Iterable[T], what: str, right: str) -> list[T]:
 
     For the error message, `what` is the name of the argument, and `right` describes the expected items.
     """
-    if type(given) is list:
-        return given
+    return given if type(given) is list else list(iterable(given, what, right))
+
+
+def iterable(given: Iterable[T], what: str, right: str) -> Iterable[T]:
+    """Check `given` as `several` does, and return it unread."""
     if is_frame(given):
         raise InvalidArgument(f"{what} is a data frame, which would yield its columns", f"give a list of {right}")
     if isinstance(given, (str, bytes, bytearray, memoryview, Mapping)) or not isinstance(given, Iterable):
         raise InvalidArgument(f"{what} is {shown(given)}, which is not a list", f"give a list of {right}")
-    return list(given)
+    return given
 
 
 def is_frame(value: Any) -> bool:

@@ -12,9 +12,9 @@ import pytest
 from penstock.cli.common.flags import NO_LIMIT, given
 from penstock.cli.common.message_flags import due_time
 from penstock.cli.common.options import DEMO_TASKS
-from penstock.cli.jobs import packed_jobs
 from penstock.cli.jobs.submit import _array, indices
 from penstock.cli.main import run
+from penstock.client.jobs import packed_jobs
 from penstock.common.errors import InvalidArgument
 from penstock.protocol.values import unpack
 

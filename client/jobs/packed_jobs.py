@@ -1,0 +1,174 @@
+"""Temporary storage for the jobs of a bulk submission, after they are validated and before they are sent."""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from hashlib import sha256
+from typing import IO, Any, Final, Self
+
+from ...common.errors import InvalidArgument, shown
+from ...protocol import values
+from ...protocol.large_values import LARGE_BYTES, Buffer
+from ..large.stubs import split_body
+from ..types.checks import iterable
+from .array_order import warn_of_fortran_order
+from .inputs import Handle, Inputs, contains, with_references
+from .spec import JobSpec
+from .submit import PackedLabels, log
+
+MEMORY_BYTES: Final = 16 << 20  # Beyond this size, the jobs are moved to a temporary file.
+
+
+class PackedJobs:
+    """The serialized arguments of many jobs.
+
+    All jobs are read before the first is sent, so that one invalid job means that nothing is submitted. Large
+    submissions spill to a temporary file, in which equal large values are stored once.
+    """
+
+    def __init__(self) -> None:
+        self._recent: list[bytes] = []  # the jobs since the last spill
+        self._recent_bytes = self._spilled = 0
+        self._blocks: list[bytes] = []  # the digests of the lists of spilled jobs
+        self._pieces: dict[bytes, bytes | tuple[int, int]] = {}  # by digest, the data or its position and size
+        self._file: IO[bytes] | None = None
+        self._has_failed = False
+
+    def add(self, args: Any) -> None:
+        """Append a job's arguments. Raise InvalidArgument if they cannot be serialized."""
+        self.extend([values.pack(args)])
+
+    def extend(self, bodies: Iterable[bytes]) -> None:
+        """Append jobs that are serialized already."""
+        recent, size = self._recent, self._recent_bytes
+        try:
+            for body in bodies:
+                if size > MEMORY_BYTES:
+                    self._spill()
+                    size = 0
+                recent.append(body)
+                size += len(body)
+        finally:
+            self._recent_bytes = size
+
+    def _spill(self) -> None:
+        """Store the recent jobs as one list, in which a large job is represented by the digests of its pieces."""
+        block = [
+            body if len(body) < LARGE_BYTES else [self._store(piece) for piece, _ in split_body(body, LARGE_BYTES)]
+            for body in self._recent
+        ]
+        self._blocks.append(self._store(values.pack(block)))
+        self._spilled += len(block)
+        self._recent.clear()
+
+    def _store(self, data: Buffer) -> bytes:
+        """Keep the data unless equal data is kept already, and return its digest."""
+        if (digest := sha256(data).digest()) not in self._pieces:
+            self._pieces[digest] = self._write(data) or bytes(data)
+        return digest
+
+    def _write(self, data: Buffer) -> tuple[int, int] | None:
+        """Append data to the file, and return its position and size. Return None once a write has failed."""
+        from tempfile import TemporaryFile  # imported here because few programs need it
+
+        if self._has_failed:
+            return None
+        try:
+            if self._file is None:  # With a buffer, a failed write could lose earlier data.
+                self._file = TemporaryFile(buffering=0)  # noqa: SIM115
+                weakref.finalize(self, self._file.close).atexit = False
+            start, rest = self._file.seek(0, 2), memoryview(data)
+            while rest:
+                rest = rest[self._file.write(rest) :]
+        except OSError as error:
+            log.warning("jobs stay in memory until they are sent, because a temporary file has failed: %s", error)
+            self._has_failed = True
+            return None
+        return start, len(data)
+
+    def _read(self, digest: bytes) -> bytes:
+        if isinstance(piece := self._pieces[digest], bytes):
+            return piece
+        assert self._file is not None
+        start, size = piece
+        with open(self._file.fileno(), "rb", closefd=False) as reader:  # An unbuffered read may return only a part.
+            reader.seek(start)
+            return reader.read(size)
+
+    def as_labels(self) -> dict[str, Any]:
+        """Return the option that makes these values the labels of jobs, or no option if there are none."""
+        return {"labels": PackedLabels(self)} if self else {}
+
+    @property
+    def bodies(self) -> Self | list[bytes]:
+        """The jobs, as a list if none has been spilled, because a list is split into batches faster."""
+        return self if self._spilled else self._recent
+
+    def __len__(self) -> int:
+        return self._spilled + len(self._recent)
+
+    def __iter__(self) -> Iterator[bytes]:
+        for block in self._blocks:
+            for job in values.unpack(self._read(block)):
+                yield job if type(job) is bytes else b"".join(map(self._read, job))
+        yield from self._recent
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        if self._file is not None:
+            self._file.close()
+
+
+def pack_rows(spec: JobSpec, rows: Iterable[Any], task: Any = None) -> tuple[JobSpec, PackedJobs]:
+    """Pack each job's arguments before reading the next job's, since a generator may refill the same objects.
+
+    If `task` is given, it checks and converts the arguments. Raises InvalidArgument.
+    """
+    packed, headers, inputs = PackedJobs(), dict[str, Any](), dict[int, Inputs]()
+    names = ("arguments", "dictionaries") if task else ("many_args", "values")
+
+    def pack_fully(row: Any) -> bytes:
+        try:
+            if has_inputs := contains(row, Handle):
+                row, inputs[len(packed)] = with_references(row)
+            if task is not None:
+                if not isinstance(row, Mapping):
+                    raise InvalidArgument(f"the arguments of {spec} are {shown(row)}", "give a dictionary")
+                row, own = task._prepare((), row, False, has_inputs)
+                headers.update(own)
+            return values.pack(row)
+        except InvalidArgument as error:
+            if task is None:
+                raise
+            raise InvalidArgument(f"job {len(packed)}: {error.message}", error.hint) from error
+
+    def bodies() -> Iterator[bytes]:
+        pack, uses_mpi, check = values.small_packer(), spec.uses_mpi, None
+        for row in iterable(rows, names[0], f"{names[1]}, one for each job"):
+            body = None
+            try:
+                if task is None:
+                    body = pack(row)
+                elif check and type(row) is dict:
+                    check(row)
+                    body = pack(row)
+                elif not getattr(task, "validate", None):  # The first row is always prepared fully.
+                    check = getattr(task, "_plain_check", None)
+            except Exception:  # `pack_fully` handles parents and large arrays, and raises for a wrong row.
+                pass
+            body = body or pack_fully(row)
+            if uses_mpi and values.ARRAY in body:
+                warn_of_fortran_order(str(spec) if spec.source else spec.task or spec.queue, [row])
+            yield body
+
+    if task is None and type(rows) is list and not spec.uses_mpi:
+        with suppress(Exception):  # The slower way below goes on with the row that has failed.
+            packed.extend(map(values.small_packer(), rows))
+        rows = rows[len(packed) :]
+    packed.extend(bodies())
+    spec = spec.with_headers(headers)
+    return spec.with_inputs([*map(inputs.get, range(len(packed)))]) if inputs else spec, packed
