@@ -15,6 +15,7 @@ MESSAGES: Final = "messages"
 BYTES: Final = "bytes"
 QUEUE_OR_TOPIC: Final = "queue or topic"
 CANCELLED: Final = "it was cancelled"  # The reason of a job that a client has cancelled.
+GAP: Final = "number counted requests one by one; after a new connection resend unanswered ones in order"  # A hint.
 _TOO_OFTEN: Final = " too often"
 FAILED_TOO_OFTEN: Final = f"it failed{_TOO_OFTEN}"  # The reason of a message whose consumers have reported failures.
 # A pool ends an error with this remark. The broker stores it with the failure, and so tells any pool about it later.

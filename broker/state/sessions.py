@@ -17,6 +17,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from ...common.errors import PenstockError, ProtocolError, to_body
+from ...protocol.refusal_texts import GAP
 from ..queues.submitters import submitter_of
 from ..rows.row_store import number
 
@@ -91,7 +92,7 @@ class Session:
             return refusal(
                 ProtocolError(
                     f"sequence {sequence} leaves a gap: the next one of this session is {self.last + 1}",
-                    "number counted requests one by one; after a new connection resend unanswered ones in order",
+                    GAP,
                 )
             )
         for known, answer, crc in self.answers:

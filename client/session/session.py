@@ -38,7 +38,7 @@ from ...common.errors import (
 from ...protocol import wire
 from ...protocol.incarnations import INCARNATIONS, INCARNATIONS_REVISION
 from ...protocol.large_values import VALUES_REVISION, WITH_STUBS
-from ...protocol.refusal_texts import describe_unknown
+from ...protocol.refusal_texts import GAP, describe_unknown
 from ...protocol.users.addresses import Address
 from .error_messages import with_python_names
 from .failure_detector import SILENCE_MS, FailureDetector, Next
@@ -466,6 +466,9 @@ class Session:
         if error.code == "SessionExpired" or error.hint == wire.HELLO_FIRST:
             # When the broker ends a session, it also forgets the session's connection, so reconnect.
             self._expire(request)
+            self._drop(now_ms)
+        elif error.hint == GAP:  # The broker was restored from a backup, which has an earlier state of this session.
+            self._expire(None)
             self._drop(now_ms)
         elif error.code in ELSEWHERE:  # nothing was done, and the sequence number is still unused
             self._elsewhere(request, error, now_ms)

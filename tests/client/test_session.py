@@ -25,6 +25,7 @@ from penstock.common.errors import (
     Unauthenticated,
 )
 from penstock.protocol import wire
+from penstock.protocol.refusal_texts import GAP
 from penstock.protocol.users.addresses import Address
 
 
@@ -400,6 +401,14 @@ def test_what_was_under_way_when_the_session_ended_fails_if_it_is_counted(script
     script.answer(0, SessionExpired("gone"))
     assert isinstance(append.error, SessionExpired)
     assert not read.done
+
+
+def test_a_session_that_a_restore_has_set_back_is_replaced(script: Script) -> None:
+    append = script.ask("append")
+    script.answer(1, ProtocolError("sequence 9 leaves a gap", GAP))
+    assert isinstance(append.error, SessionExpired)
+    script.ready("s2")
+    assert (script.session.id, script.session.epoch) == ("s2", 2)
 
 
 def test_reads_are_asked_again_in_the_new_session_under_new_sequences(script: Script) -> None:
