@@ -5,20 +5,21 @@ from __future__ import annotations
 import weakref
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
-from hashlib import sha256
 from typing import IO, Any, Final, Self
 
 from ...common.errors import InvalidArgument, shown
 from ...protocol import values
 from ...protocol.large_values import LARGE_BYTES, Buffer
 from ..large.stubs import split_body
+from ..messages.in_order import PART_MAX, parts
 from ..types.checks import iterable
 from .array_order import warn_of_fortran_order
 from .inputs import Handle, Inputs, contains, with_references
 from .spec import JobSpec
 from .submit import PackedLabels, log
 
-MEMORY_BYTES: Final = 16 << 20  # Beyond this size, the jobs are moved to a temporary file.
+MEMORY_BYTES: Final = 32 << 20  # Beyond this size, the jobs are moved to a temporary file.
+SAMPLE_STEP: Final = 251  # Values are compared only if they agree in one of every so many bytes.
 
 
 class PackedJobs:
@@ -31,8 +32,9 @@ class PackedJobs:
     def __init__(self) -> None:
         self._recent: list[bytes] = []  # the jobs since the last spill
         self._recent_bytes = self._spilled = 0
-        self._blocks: list[bytes] = []  # the digests of the lists of spilled jobs
-        self._pieces: dict[bytes, bytes | tuple[int, int]] = {}  # by digest, the data or its position and size
+        self._pieces: list[bytes | tuple[int, int]] = []  # the data, or its position and size in the file
+        self._blocks: list[int] = []  # the numbers of the pieces that are lists of spilled jobs
+        self._by_sample: dict[int, int] = {}  # the number of the latest piece with this hash of a sample
         self._file: IO[bytes] | None = None
         self._has_failed = False
 
@@ -54,20 +56,23 @@ class PackedJobs:
             self._recent_bytes = size
 
     def _spill(self) -> None:
-        """Store the recent jobs as one list, in which a large job is represented by the digests of its pieces."""
-        block = [
-            body if len(body) < LARGE_BYTES else [self._store(piece) for piece, _ in split_body(body, LARGE_BYTES)]
-            for body in self._recent
-        ]
-        self._blocks.append(self._store(values.pack(block)))
-        self._spilled += len(block)
+        """Store the recent jobs as short lists, in which a large job is represented by the numbers of its pieces."""
+        for part in parts(self._recent, PART_MAX):
+            block = [
+                body if len(body) < LARGE_BYTES else [self._store(piece) for piece, _ in split_body(body, LARGE_BYTES)]
+                for body in part
+            ]
+            self._blocks.append(self._store(values.pack(block)))
+        self._spilled += len(self._recent)
         self._recent.clear()
 
-    def _store(self, data: Buffer) -> bytes:
-        """Keep the data unless equal data is kept already, and return its digest."""
-        if (digest := sha256(data).digest()) not in self._pieces:
-            self._pieces[digest] = self._write(data) or bytes(data)
-        return digest
+    def _store(self, data: Buffer) -> int:
+        """Keep the data unless equal data is kept already, and return its number."""
+        sample = hash(bytes(memoryview(data)[::SAMPLE_STEP]))
+        if (number := self._by_sample.get(sample)) is None or self._read(number) != bytes(data):
+            number = self._by_sample[sample] = len(self._pieces)
+            self._pieces.append(self._write(data) or bytes(data))
+        return number
 
     def _write(self, data: Buffer) -> tuple[int, int] | None:
         """Append data to the file, and return its position and size. Return None once a write has failed."""
@@ -88,8 +93,8 @@ class PackedJobs:
             return None
         return start, len(data)
 
-    def _read(self, digest: bytes) -> bytes:
-        if isinstance(piece := self._pieces[digest], bytes):
+    def _read(self, number: int) -> bytes:
+        if isinstance(piece := self._pieces[number], bytes):
             return piece
         assert self._file is not None
         start, size = piece

@@ -142,3 +142,11 @@ def test_memory_does_not_grow_with_the_jobs(client, solver, monkeypatch, options
         assert tracemalloc.get_traced_memory()[1] < 16 << 20
     finally:
         tracemalloc.stop()
+
+
+def test_values_that_differ_in_one_byte_stay_apart(monkeypatch):
+    monkeypatch.setattr(packed_jobs, "MEMORY_BYTES", 20)
+    bodies = [packed_jobs.values.pack(bytes(at) + b"x" + bytes(200_000 - at)) for at in (1, 2, 2, 3, 1, 4)]
+    with packed_jobs.PackedJobs() as packed:
+        packed.extend(bodies)
+        assert [*packed] == bodies
