@@ -64,7 +64,7 @@ class Run(NamedTuple):
         if count == self.count:
             return self
         if self.sharing != IN_TURN:
-            return Run(first, count, *self[2:5], self.charged_us * count // self.count, *self[6:])
+            return Run._make((first, count, *self[2:5], self.charged_us * count // self.count, *self[6:]))
         start_us, stop_us = (self.took_us * (at - self.first) // self.count for at in (first, end))
         return self._replace(first=first, count=count, began_us=self.began_us + start_us, took_us=stop_us - start_us)
 
