@@ -124,6 +124,17 @@ def test_a_call_waits_for_slow_leases_until_every_rank_has_a_job(job_bytes, jobs
     assert [call.size for call in scheduler.assign(600 * jobs)] == [jobs]
 
 
+@pytest.mark.parametrize(("is_alone", "returned"), [(True, 0), (False, 1)])
+def test_jobs_for_the_next_call_stay_only_while_no_other_queue_has_work(is_alone, returned):
+    scheduler, shape = ChunkScheduler(1), Shape(batch_max=4096)
+    scheduler.add(1, "model", 8, 80, 0, shape)
+    (call,) = scheduler.assign(0)
+    for _ in range(2):
+        scheduler.batches.sizer_of(call.chunk).note_success(call.size, 1.0)
+    scheduler.batches.is_alone = is_alone
+    assert len(scheduler.take_surplus(0.0, 300)) == returned
+
+
 def test_waiting_clients_share_calls():
     assert all(len(calls) < 130 for calls in simulate_seeds(2_000, fixed_s=0.06, clients=40))
 
