@@ -196,9 +196,12 @@ class BlockingRequests:
         for session, tasks in pools.items():
             if session in drained:
                 continue
-            if session in self._latest:
-                present |= {source.wanted for source in self._latest[session] if source.queue_id == queue.id}
-            elif tasks:  # The pool is still starting, or has been busy since this node became the primary.
+            if asked := {source.wanted for source in self._latest.get(session, ()) if source.queue_id == queue.id}:
+                present |= asked
+            # The pool is starting, has been busy since this node became the primary, or has filled a call elsewhere.
+            elif tasks and (
+                session not in self._latest or (session in state.sessions and state.sessions[session].leased)
+            ):
                 present.add(Wanted(tasks | {None}))
         state.work += (len(self._leasing.grants) + len(waiting) + len(pools)) >> 3
         window = self.context.limits.in_flight_max

@@ -86,3 +86,14 @@ def test_a_pool_is_a_consumer_of_its_queues_also_while_it_does_not_pull() -> Non
     report(pool, "jobs")
     world.advance(HEARD_MS)
     assert seen() == (["no_consumer"], 0)
+
+
+def test_a_pool_that_has_filled_a_call_from_one_queue_still_serves_its_other_queues() -> None:
+    world = World()
+    pool, user = Client(world, "pool"), Client(world, "user")
+    for name in "jobs", "batches":
+        user.do("create", name=name, kind="queue")
+        user.append(name, b"x", headers=[{TASK: "fit"}])
+    report(pool, "jobs", runs=[("jobs", "fit")])
+    assert pool.do("pull", queue="batches", tasks=["fit"], messages=1, wait_ms=0).ok["lease"]
+    assert [each["code"] for each in user.do("job_explain", queue="jobs", offset=0).ok["reasons"]] == ["next"]
