@@ -52,7 +52,8 @@ class Counters:
 def reason_of_final(fault: Fault) -> str:
     """Return the dead-letter reason for a job whose error is not retried."""
     error = unpack(fault.error)
-    return WRONG_ARGUMENTS if error["type"] == InvalidArgument.__name__ else reason_of(error)
+    is_of_arguments = error["type"] == InvalidArgument.__name__ and not fault.is_of_inner_call
+    return WRONG_ARGUMENTS if is_of_arguments else reason_of(error)
 
 
 @dataclass(slots=True)

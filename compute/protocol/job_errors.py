@@ -54,6 +54,13 @@ def trace_of_user(error: BaseException) -> TracebackType | None:
     return trace
 
 
+def is_of_inner_call(error: BaseException) -> bool:
+    """Return whether Penstock has raised this exception in a call that the user's code has made."""
+    frames = traceback.walk_tb(trace_of_user(error))
+    is_own = [frame.f_globals.get("__name__", "").startswith("penstock.") for frame, _ in frames]
+    return not all(is_own) and is_own[-1]
+
+
 def _pack_command(error: CommandFailed, rank: int) -> bytes:
     """Return the packed error for a failed command, with the command's output instead of a traceback."""
     outputs = {name: shortened(getattr(error, name), OUTPUT_MAX) for name in ("stdout", "stderr")}
