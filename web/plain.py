@@ -7,15 +7,26 @@ import base64
 import dataclasses
 import json
 import math
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from typing import Any, Final, TypeVar
 
+from ..common.text.json_values import contents_of
 from ..protocol.limits import INTEGER_MAX
 
 T = TypeVar("T")
 
 APART_MIN: Final = 64 << 10  # Values of at least this many bytes are converted in a thread.
-_encode: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
+PAUSE_EVERY: Final = 256
+
+
+@dataclasses.dataclass
+class _Pause:
+    """An item of a long list. The encoder lets other threads run only while it calls Python to unwrap such an item."""
+
+    item: Any
+
+
+_encode: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), default=lambda pause: pause.item).encode
 
 
 async def apart(size: int, make: Callable[[], T]) -> T:
@@ -48,7 +59,7 @@ def _plain(value: Any) -> Any:
             found[name] = _plain(item)
     elif kind is list:
         for at, item in enumerate(found):
-            found[at] = _plain(item)
+            found[at] = _plain(item) if (at + 1) % PAUSE_EVERY else _Pause(_plain(item))
     return found
 
 
@@ -61,28 +72,20 @@ def shallow(value: Any) -> Any:
         return value if -INTEGER_MAX <= value <= INTEGER_MAX else str(value)
     if kind is float:
         return value if math.isfinite(value) else str(value)
-    if kind is list:
-        return value.copy()
-    if dataclasses.is_dataclass(value):
-        return {each.name: getattr(value, each.name) for each in dataclasses.fields(value)}
-    if hasattr(value, "_asdict"):
-        value = value._asdict()
-    if isinstance(value, Mapping):
-        return {str(name): item for name, item in value.items()}
-    if isinstance(value, (list, tuple, set, frozenset)):
+    if kind is list or kind is tuple:
         return [*value]
     if isinstance(value, (bytes, bytearray, memoryview)):
         return {"base64": base64.b64encode(value).decode()}
-    if hasattr(value, "isoformat"):
+    if hasattr(kind, "isoformat"):
         return value.isoformat()
-    if hasattr(value, "mask"):  # Convert a masked array to a list, because its raw bytes would contain the fill values.
-        return value.tolist()
-    if hasattr(value, "to_dict"):  # A pandas DataFrame or Series.
-        return {str(name): item for name, item in value.to_dict().items()}
-    if hasattr(value, "tobytes"):
-        data = base64.b64encode(value.tobytes()).decode()
-        return {"dtype": value.dtype.str, "shape": [*value.shape], "base64": data}
-    return str(value)
+    if not hasattr(kind, "tobytes"):
+        return contents_of(value)
+    if hasattr(kind, "mask"):  # Convert a masked array to a list, because its raw bytes would contain the fill values.
+        return shallow(value.tolist())
+    array = {"dtype": value.dtype.str, "shape": [*value.shape], "base64": base64.b64encode(value.tobytes()).decode()}
+    if value.dtype.names:
+        array["fields"] = value.dtype.descr
+    return array
 
 
 def _parts(value: Any) -> Iterator[str]:

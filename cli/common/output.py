@@ -26,7 +26,7 @@ import click
 
 from ...common.errors import visible
 from ...common.suggestions import as_typed
-from ...common.text.json_values import jsonable as jsonable  # Re-exported so that commands can call `output.jsonable`.
+from ...common.text import json_values
 from ...common.text.json_values import text_of as text_of
 from ...common.units import age_text, datetime_of, duration_text, moment_text, size_text
 
@@ -70,6 +70,18 @@ def _escaped(error: UnicodeError) -> tuple[str, int]:
     if not isinstance(error, UnicodeEncodeError):
         raise error
     return json.dumps(error.object[error.start : error.end])[1:-1], error.end
+
+
+def jsonable(value: Any) -> Any:
+    """Convert `value` to JSON types. If that drops labels, warn once for each command."""
+    warnings: set[str] = set()
+    found = json_values.jsonable(value, warnings)
+    for warning in warnings:
+        context = click.get_current_context()
+        if warning not in context.meta:
+            context.meta[warning] = True
+            warn(warning, context.obj.json)
+    return found
 
 
 def print_json(value: Any) -> None:

@@ -37,7 +37,11 @@ def id_or_queue(ctx: click.Context, param: click.Parameter, words: tuple[str, ..
 
 def id_of(ctx: click.Context, param: click.Parameter, words: tuple[str, ...]) -> str:
     """Return the id of a single job or job array. Raise InvalidArgument if `words` are anything else."""
-    id = id_or_queue(ctx, param, words)
+    return checked_id(id_or_queue(ctx, param, words))
+
+
+def checked_id(id: str) -> str:
+    """Return `id`, or raise InvalidArgument if it lacks the queue or the number."""
     if "/" not in id:
         example = f"forecast/{id}" if id.isdecimal() else f"{id}/42; `penstock job list {id}` lists those of the queue"
         raise InvalidArgument(

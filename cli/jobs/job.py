@@ -19,7 +19,7 @@ from .call import call, drain
 from .debug import debug
 from .each import for_each
 from .idle import explain_if_idle
-from .ids import id_argument, id_or_queue, ids_argument
+from .ids import checked_id, id_argument, id_or_queue, ids_argument
 from .notify import notify
 from .outputs import Outputs
 from .results import COLUMNS as OUTCOME_COLUMNS
@@ -30,7 +30,7 @@ from .search import ids_or_queue, list_jobs, searched_queue, times_of
 from .show import show_job, show_log
 from .stats import stats, timeline
 from .submit import submit
-from .table import save_csv, save_parquet
+from .table import named_jobs, save_csv, save_parquet
 
 if TYPE_CHECKING:
     from ...client import JobArray
@@ -136,7 +136,7 @@ job.add_command(drain)
 
 
 @job.command()
-@id_argument
+@click.argument("id", nargs=-1, required=True, callback=id_or_queue, metavar="ID")
 @click.option(
     "--wait", default="0", type=duration, help="Wait up to this long for the job to finish.  [default: do not wait]"
 )
@@ -158,7 +158,7 @@ def result(
     version of the code that ran it, and its pool, rank, start, end, CPU time and peak memory. Failed and unfinished
     jobs are included, and the rows are in the order of the jobs. A job that was retried names its retry in the column
     retried_as. Of arguments above the queue's --max-kept-arguments, by default 1 KiB, only the small values are
-    written.
+    written. To save all jobs of a queue, give its name as ID.
 
     The file starts with a byte order mark for Excel, and has lists and nested dictionaries as JSON.
 
@@ -173,12 +173,14 @@ def result(
     \b
     Examples:
       penstock job result render/17
-      penstock job result study/0-9999 --csv study.csv
+      penstock job result study --csv study.csv
     """
     if len(formats := [name for name, it in (("--csv", csv), ("--parquet", parquet), ("--output", is_raw)) if it]) > 1:
         raise InvalidArgument(f"{formats[0]} and {formats[1]} are both given", "give one of them")
+    if csv is None and parquet is None:
+        checked_id(id)
     with options.connect() as client:
-        jobs = client.job_array(id).latest() if latest else client.job_array(id)
+        jobs = named_jobs(client, id, latest)
         if csv is not None or parquet is not None:
             jobs._run(jobs._check_exist())
             if wait:

@@ -16,9 +16,25 @@ from ..common.exit_codes import OK
 from .results import note_retried
 
 if TYPE_CHECKING:
-    from ...client import JobArray
+    from ...client import Client, JobArray
 
 STDOUT = "-"
+
+
+def named_jobs(client: Client, id: str, latest: bool) -> JobArray:
+    """Return the jobs of an array or of a whole queue. With `latest`, a retry takes its original's place."""
+    from ...client.types.job_ids import array_id, spans_of  # Imported late to keep startup fast.
+
+    if "/" in id:
+        return client.job_array(id).latest() if latest else client.job_array(id)
+    submitted, jobs = client.describe(id).next, client.jobs(id)
+    if not jobs:
+        raise NotFound(f"queue {id} has no jobs to save", "a queue keeps finished jobs for its --result-ttl")
+    if len(jobs) < submitted:
+        output.note(f"warning: {submitted - len(jobs):,} of the queue's jobs are no longer kept, and get no row")
+    if not latest:
+        return jobs
+    return client.job_array(array_id(id, spans_of([*dict.fromkeys(jobs.latest()._all_offsets())])))
 
 
 def save_csv(jobs: JobArray, target: str) -> int:
@@ -27,6 +43,8 @@ def save_csv(jobs: JobArray, target: str) -> int:
     with Spreadsheet() as sheet:
         for row in _rows(jobs, target, counts):
             sheet.add(*row)
+        for warning in sheet.warnings:
+            output.note(f"warning: {warning}")
         if sheet.shortened:
             output.note(
                 f"warning: {sheet.shortened:,} of the cells had to be cut off after {CELL_MAX:,} characters, because "
@@ -40,7 +58,10 @@ def save_parquet(jobs: JobArray, target: str) -> int:
     from ...client.jobs.frames import library, to_arrow  # Imported late to keep startup fast.
 
     parquet, counts = library("pyarrow.parquet", "parquet"), Counter[str]()
-    table, as_json = to_arrow(row | more for row, more in _rows(jobs, target, counts))
+    warnings: set[str] = set()
+    table, as_json = to_arrow((row | more for row, more in _rows(jobs, target, counts)), warnings)
+    for warning in warnings:
+        output.note(f"warning: {warning}")
     if as_json:
         output.note(f"warning: Parquet has no type for these columns, so they hold JSON: {', '.join(as_json)}")
     return _write(target, lambda file: parquet.write_table(table, file), counts)

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from ...common.errors import InvalidArgument
 from ...common.installation import install_hint
-from ...common.text.json_values import jsonable
+from ...common.text.json_values import jsonable, list_of
 
 MOMENTS: Final = ("job.started", "job.ended")
 EXACT_FLOATS: Final = 2**53  # A float holds every integer up to this size.
@@ -88,7 +88,9 @@ def to_pandas(rows: Iterable[Mapping[str, Any]]) -> Any:
     for name, values in _columns(rows).items():
         kinds, has_gaps = _kinds(values), any(value is None for value in values)
         dtype: Any = object if len(kinds) > 1 or any(issubclass(kind, Enum) for kind in kinds) else None
-        if kinds == {float} or (not kinds and name == "seconds"):
+        if any(hasattr(kind, "shape") and hasattr(kind, "__len__") for kind in kinds):
+            dtype = object
+        elif kinds == {float} or (not kinds and name == "seconds"):
             dtype = "float64"
         elif kinds == {bool} and has_gaps:
             dtype = "boolean"
@@ -98,18 +100,33 @@ def to_pandas(rows: Iterable[Mapping[str, Any]]) -> Any:
     return pandas.DataFrame(series)
 
 
-def to_arrow(rows: Iterable[Mapping[str, Any]]) -> tuple[Any, list[str]]:
+def _is_kept(value: Any, stored: Any, warnings: set[str] | None) -> bool:
+    """Return whether Arrow has stored all of a value. It silently drops masks, and times that stand beside dates."""
+    if type(value).__name__ == "ndarray":
+        return True
+    value = list_of(value, warnings)
+    if isinstance(value, dict):
+        names = (key.decode() if isinstance(key, bytes) else key for key in value)
+        return _is_kept([*value.values()], [stored[name] for name in names], warnings)
+    if isinstance(value, list | tuple | set | frozenset):
+        return all(_is_kept(item, other, warnings) for item, other in zip(value, stored, strict=True))
+    return bool(value == stored or value != value)
+
+
+def to_arrow(rows: Iterable[Mapping[str, Any]], warnings: set[str] | None = None) -> tuple[Any, list[str]]:
     """Return an Arrow table, and the names of the columns that hold JSON because no type of Parquet fits them."""
     arrow, arrays, as_json = library("pyarrow", "parquet"), {}, []
     for name, values in _columns(rows).items():
-        listed = [value.tolist() if hasattr(value, "tolist") else value for value in values]
+        listed = [list_of(value, warnings) for value in values]
         try:
             if len(_kinds(listed)) > 1:
                 raise TypeError(name)
             arrays[name] = arrow.array(listed)
             if "struct<>" in str(arrays[name].type):  # Parquet cannot store an empty dictionary.
                 raise TypeError(name)
-        except (arrow.ArrowException, TypeError, ValueError, OverflowError):
+            if not _kinds(listed) <= {str, int, float} and not _is_kept(values, arrays[name].to_pylist(), warnings):
+                raise TypeError(name)
+        except (arrow.ArrowException, LookupError, TypeError, ValueError, OverflowError):
             as_json.append(name)
-            arrays[name] = arrow.array([None if value is None else json.dumps(jsonable(value)) for value in values])
+            arrays[name] = arrow.array([None if it is None else json.dumps(jsonable(it, warnings)) for it in values])
     return arrow.table(arrays), as_json

@@ -8,6 +8,7 @@ from enum import Enum
 from functools import partial
 from typing import Any, Final
 
+from ...common.text.json_values import with_string_keys
 from ...common.units import datetime_of
 from ...protocol.headers import CALL, PICKLED
 from ...protocol.job_status import JobStatus
@@ -166,8 +167,7 @@ def columns_of(row: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
         if not isinstance(value, Mapping):
             yield from () if value is None else ((name, value),)
             continue
-        for key, each in value.items():
-            column = str(key.value if isinstance(key, Enum) else key)
+        for column, each in with_string_keys(value, lambda it: str(it.value if isinstance(it, Enum) else it)).items():
             is_taken = column in (*FIRST_COLUMNS, "retried_as", "result") or column.startswith(("result.", "job."))
             if name == "labels":
                 is_taken |= column in arguments if isinstance(arguments, Mapping) else column == "arguments"

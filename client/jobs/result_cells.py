@@ -6,14 +6,16 @@ from collections import Counter
 from collections.abc import Iterable, Set
 from typing import Any, Final
 
+from ...common.text.json_values import with_string_keys
 from ...protocol.headers import CALL, PICKLED
 from ..types.calls import SCALARS
 from ..types.job_details import JobDetails
 from ..types.job_search import JobRow
-from ..types.pickle_literals import OPCODES_MAX, literal_of
+from ..types.pickle_literals import OPCODES_MAX, fields_of, literal_of
 
 COLUMNS_MAX: Final = 2_000  # A result with more items gives no cells.
 NESTED_MAX: Final = 32  # A dictionary or tuple inside a result gives cells if it has no more items.
+LEVELS_MAX: Final = 8  # Dataclasses give cells down to this depth.
 NAMED_MAX: Final = 5
 ADVICE: Final = (
     "Only numbers and strings become cells, up to two levels deep in small dictionaries and tuples. Return a flat "
@@ -21,25 +23,40 @@ ADVICE: Final = (
 )
 
 
-def plain_result(job: JobRow | JobDetails, result: Any, opcodes_max: int | None = OPCODES_MAX) -> dict[Any, Any]:
-    """Return the items of a call's pickled result, or its only "value". An ellipsis stands for any object."""
+def plain_result(job: JobRow | JobDetails, result: Any, is_saved: bool = False) -> dict[Any, Any]:
+    """Return the items of a call's pickled result, or its only "value". An ellipsis stands for any object.
+
+    Only a saved table gets the fields of dataclasses, because a pickle does not say which of them have `repr=False`.
+    """
     flags = job.arguments if isinstance(job.arguments, dict) else {"pickled_results": True}
     is_pickle = type(result) is bytes and flags.get("pickled_results") and str(job.task).startswith((CALL, PICKLED))
     if not is_pickle or result[:1] != b"\x80":
         return {}
-    found: Any = ... if flags.get("block") else literal_of(result, opcodes_max)
+    found: Any = ... if flags.get("block") else literal_of(result, None if is_saved else OPCODES_MAX)
     if found is None:
         return {}
+    if is_saved:
+        found = fields_of(found) or found
     if type(found) not in (dict, tuple) or len(found) > COLUMNS_MAX:
         found = {"value": found}
     parts: dict[Any, Any] = {}
+    opened = 0  # Objects can refer to each other, so the number of their fields needs a limit too.
+
+    def add(path: tuple[Any, ...], value: Any) -> None:
+        nonlocal opened
+        fields = fields_of(value) if is_saved and len(path) < LEVELS_MAX else None
+        if fields and opened + len(fields) <= COLUMNS_MAX:
+            opened += len(fields)
+            value = fields
+        elif len(path) > 1 or type(value) not in (dict, tuple) or len(value) > NESTED_MAX:
+            parts[path if len(path) > 1 else path[0]] = value if type(value) in SCALARS else ...
+            return
+        for inner, it in _list_items(value):
+            add((*path, inner), it)
+
     for key, value in _list_items(found):
-        if type(value) in (dict, tuple) and len(value) <= NESTED_MAX:
-            for inner, it in _list_items(value):
-                parts.setdefault(f"{key}.{inner}", it)
-        else:
-            parts[key] = value
-    return {key: it if type(it) in SCALARS else ... for key, it in parts.items()}
+        add((key,), value)
+    return with_string_keys(parts, lambda key: ".".join(map(str, key)) if type(key) is tuple else str(key))
 
 
 def _list_items(container: Any) -> Iterable[tuple[Any, Any]]:
@@ -56,7 +73,7 @@ class ResultCells:
 
     def read(self, job: JobRow, result: Any) -> dict[str, Any]:
         """Return the cells of the next row."""
-        items = {f"result.{key}": it for key, it in plain_result(job, result, None).items()}
+        items = {f"result.{key}": it for key, it in plain_result(job, result, is_saved=True).items()}
         cells = {column: it for column, it in items.items() if it is not ...}
         self._filled.update(cells)
         if len(cells) < len(items):

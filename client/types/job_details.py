@@ -256,7 +256,11 @@ def value_of(data: bytes | None) -> Any:
     """Decode a body, or return it unchanged if it is not valid msgpack."""
     try:
         return None if data is None else values.unpack(data)
-    except ProtocolError:
+    except ProtocolError as error:
+        if isinstance(error.__cause__, ImportError):
+            from ...common.warnings import warn_once  # Imported late to keep startup fast.
+
+            warn_once(f"a job's arguments are left as bytes, because {error.message}")
         return data
 
 

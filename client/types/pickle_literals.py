@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import struct
+import sys
 from itertools import islice
 from pickletools import genops, markobject
 from typing import Any, Final
@@ -12,15 +13,36 @@ _LITERALS: Final = frozenset({
     "BININT", "BININT1", "BININT2", "LONG1", "BINFLOAT", "SHORT_BINUNICODE", "BINUNICODE", "SHORT_BINBYTES", "NONE",
 })  # fmt: skip
 _NUMPY_TYPES: Final = dict(zip("b1 i1 i2 i4 i8 u1 u2 u4 u8 f2 f4 f8".split(), "?bhiqBHIQefd", strict=True))  # noqa: SIM905
+# A pickle does not say what is a dataclass. The state of these libraries' objects would only give confusing columns.
+_LIBRARIES: Final = sys.stdlib_module_names | {"numpy", "pandas", "polars", "scipy", "sklearn", "torch", "xarray"}
 
 
 class _Object:
-    """Stands for anything but a literal, a tuple or a dictionary. `parts` has the operands of its opcode."""
+    """Stands for anything but a literal, a tuple, a list or a dictionary. `parts` has the operands of its opcode."""
 
     __match_args__ = ("parts", "state")
 
     def __init__(self, parts: list[Any]) -> None:
-        self.parts, self.state = parts, None
+        self.parts = parts
+        self.state: Any = None
+
+
+class _Instance(_Object):
+    """An object that is pickled as a dataclass is: as its class and its state."""
+
+
+def fields_of(value: Any) -> dict[Any, Any] | None:
+    """Return the fields of a dataclass that `literal_of` has found, or None for other values."""
+    match value:
+        case _Instance([_Object([str(module), _]), _]) if module.partition(".")[0] in _LIBRARIES:
+            return None
+        case _Instance(_, list(items)):  # A frozen dataclass with slots does not record the names of its fields.
+            return dict(enumerate(items))
+        case _Instance(_, {"__dict__": dict(fields)} | dict(fields) | (None, dict(fields))):
+            return fields
+        case _Instance(_, (dict(fields), dict(slots))):
+            return fields | slots
+    return None
 
 
 def literal_of(data: bytes, opcodes_max: int | None = OPCODES_MAX) -> Any:
@@ -56,6 +78,13 @@ def _combined(name: str, taken: list[Any]) -> Any:
             return name == "NEWTRUE"
         case "EMPTY_TUPLE" | "TUPLE" | "TUPLE1" | "TUPLE2" | "TUPLE3", _:
             return (*taken,)
+        case "NEWOBJ", [_, ()]:
+            return _Instance(taken)
+        case "EMPTY_LIST", _:
+            return []
+        case "APPEND" | "APPENDS", [list(listed), *items]:
+            listed.extend(items)
+            return listed
         case "EMPTY_DICT", _:
             return {}
         case "SETITEM" | "SETITEMS", [dict(target), *items]:

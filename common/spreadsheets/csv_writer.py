@@ -47,13 +47,13 @@ def cell(value: Any) -> str | int | float:
     return _cell(value)[0]
 
 
-def _cell(value: Any) -> tuple[str | int | float, bool]:
+def _cell(value: Any, warnings: set[str] | None = None) -> tuple[str | int | float, bool]:
     """Return the contents of a cell, and whether they were shortened."""
     if value is None:
         return "", False
     if isinstance(value, float):
         return float(value), False
-    value = jsonable(value)
+    value = jsonable(value, warnings)
     if isinstance(value, bool):
         return "TRUE" if value else "FALSE", False
     if isinstance(value, float) or (isinstance(value, int) and abs(value) < EXACT_MAX):
@@ -73,6 +73,7 @@ class Spreadsheet:
 
     def __init__(self) -> None:
         self.shortened = 0
+        self.warnings: set[str] = set()
         self._columns: dict[str, None] = {}  # Used as an ordered set.
         self._appended: dict[str, None] = {}
         self._rows = TemporaryFile(buffering=1 << 20)  # noqa: SIM115  # closed by __exit__
@@ -103,7 +104,7 @@ class Spreadsheet:
         """Join cells as the `csv` module does, which is several times slower because it examines each character."""
         texts = []
         for value in values:
-            contents, is_cut = _cell(value)
+            contents, is_cut = _cell(value, self.warnings)
             self.shortened += is_cut
             text = str(contents)
             if "," in text or '"' in text or "\n" in text or "\r" in text or text != text.strip():

@@ -1,42 +1,119 @@
-"""Converts any value to JSON-compatible types, for files and command-line output."""
+"""Converts any value to JSON-compatible types, for files, command-line output and HTTP."""
 
 from __future__ import annotations
 
 import base64
 import dataclasses
 import math
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping, Sequence, Set, Sized
 from typing import Any
 
+from ..errors import InvalidArgument
+
+LABELS_DROPPED = "a pandas Series is written as a list, without its labels: return x.to_frame() to keep them"
+EMPTY_ROWS_MAX = 10**7  # Without columns, a data frame of a few bytes can have any number of rows.
 _AS_THEY_ARE = frozenset({str, int, bool, type(None)})
 
 
-def jsonable(value: Any) -> Any:
+def jsonable(value: Any, warnings: set[str] | None = None) -> Any:
     """Convert `value` to JSON types.
 
     Arrays become lists, and bytes become text or base64. JSON has no infinity or NaN, so these become the strings
-    "inf", "-inf" and "nan".
+    "inf", "-inf" and "nan". If labels are dropped, a message is added to `warnings`.
     """
     if type(value) in _AS_THEY_ARE:
         return value
-    if dataclasses.is_dataclass(value) and not isinstance(value, type):
-        value = {item.name: getattr(value, item.name) for item in dataclasses.fields(value)}
-    elif isinstance(value, tuple) and hasattr(value, "_asdict"):
-        value = value._asdict()
-    if isinstance(value, Mapping):
-        return {str(key): jsonable(item) for key, item in value.items()}
     if isinstance(value, (bytes, bytearray, memoryview)):
         return text_of(bytes(value))
     if isinstance(value, float):
         return value if math.isfinite(value) else str(value)
-    if isinstance(value, (list, tuple, set, frozenset)):
-        kinds = set(map(type, value))
-        if kinds <= _AS_THEY_ARE or (kinds == {float} and math.isfinite(sum(value))):
-            return list(value)
-        return [jsonable(item) for item in value]
-    if hasattr(value, "tolist"):  # A numpy array or scalar.
-        return jsonable(value.tolist())
-    return value if isinstance(value, (str, int, bool, type(None))) else str(value)
+    if hasattr(type(value), "tolist"):
+        return jsonable(list_of(value, warnings), warnings)
+    if isinstance(value, (str, int)):
+        return value
+    found = contents_of(value)
+    if isinstance(found, dict):
+        return {key: jsonable(item, warnings) for key, item in found.items()}
+    if isinstance(found, str):
+        return found
+    kinds = set(map(type, found))
+    if kinds <= _AS_THEY_ARE or (kinds == {float} and math.isfinite(sum(found))):
+        return found
+    return [jsonable(item, warnings) for item in found]
+
+
+def contents_of(value: Any) -> dict[str, Any] | list[Any] | str:
+    """Return a container's items in a new dictionary or list, and any other value as a string.
+
+    Raises InvalidArgument for an unknown container, because its string may leave out items.
+    """
+    kind = type(value)  # A data frame has an attribute for each column, so only its class is examined.
+    if kind is list or kind is tuple:
+        return [*value]
+    if dataclasses.is_dataclass(kind):
+        return {item.name: getattr(value, item.name) for item in dataclasses.fields(value)}
+    if hasattr(kind, "_asdict"):
+        value = value._asdict()
+    if isinstance(value, Mapping):
+        return with_string_keys(value)
+    if isinstance(value, str) or not isinstance(value, Sized):
+        return str(value)
+    if isinstance(value, (Sequence, Set)):
+        return [*value]
+    if hasattr(kind, "iloc"):
+        return _contents_of_pandas(value)
+    if hasattr(kind, "tocoo"):
+        matrix = kind.tocoo(value)
+        return {"shape": matrix.shape, "coords": matrix.coords, "data": matrix.data}
+    raise InvalidArgument(f"a {kind.__module__}.{kind.__name__} has no JSON form", "use lists and dictionaries")
+
+
+def with_string_keys(items: Mapping[Any, Any], name_of: Callable[[Any], str] = str) -> dict[str, Any]:
+    """Convert keys to distinct strings. A key that is not a string gets a number if its name is taken: "1 (2)"."""
+    found = {name_of(key): item for key, item in items.items()}
+    if len(found) == len(items):
+        return found
+    taken, found, numbers = set(found), {}, dict[str, int]()
+    for key, item in items.items():
+        name = base = name_of(key)
+        if name in found or (not isinstance(key, str) and name in items):
+            while name in taken:
+                numbers[base] = numbers.get(base, 1) + 1
+                name = f"{base} ({numbers[base]})"
+        found[name] = item
+    return found
+
+
+def list_of(value: Any, warnings: set[str] | None) -> Any:
+    """Convert a NumPy array, a NumPy scalar or a pandas Series to Python values. Return other values unchanged."""
+    if not hasattr(type(value), "tolist"):
+        return value
+    if warnings is not None and hasattr(value, "iloc") and _cells(value.index) != [*range(len(value))]:
+        warnings.add(LABELS_DROPPED)
+    found = value.tolist()
+    return str(found) if type(found) is type(value) else found  # Python has no type for a long double.
+
+
+def _contents_of_pandas(value: Any) -> dict[str, Any]:
+    """Return a data frame in the form that pandas calls "tight", or a Series in a similar form."""
+    if value.empty and len(value) > EMPTY_ROWS_MAX:
+        raise InvalidArgument(f"a data frame without columns has {len(value):,} rows", "read it in Python")
+    found = {"index": _cells(value.index), "index_names": [*value.index.names]}
+    if value.attrs:
+        found["attrs"] = value.attrs
+    if value.ndim == 1:
+        return found | {"name": value.name, "data": _cells(value)}
+    columns = [_cells(column) for _, column in value.items()]
+    rows = [row[1:] for row in zip(found["index"], *columns, strict=True)]
+    return {"columns": _cells(value.columns), "column_names": [*value.columns.names], **found, "data": rows}
+
+
+def _cells(column: Any) -> list[Any]:
+    """Return the values of a pandas column or index, with None for each missing value."""
+    if hasattr(type(column), "levels"):
+        column = column.set_names([None] * column.nlevels)  # A level's name may be another level's number.
+        return [*zip(*(_cells(column.get_level_values(at)) for at in range(column.nlevels)), strict=True)]
+    return [None if is_gap else it for it, is_gap in zip(column.tolist(), column.isna().tolist(), strict=True)]
 
 
 def text_of(body: bytes) -> str:

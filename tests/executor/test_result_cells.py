@@ -4,12 +4,13 @@ import csv
 import io
 import pickle
 from collections import OrderedDict
+from dataclasses import make_dataclass
 from types import SimpleNamespace
 
 import numpy
 import pytest
 
-from penstock.client.jobs.result_cells import COLUMNS_MAX, ResultCells
+from penstock.client.jobs.result_cells import COLUMNS_MAX, ResultCells, plain_result
 from penstock.protocol.headers import CALL
 
 JOB = SimpleNamespace(task=CALL, arguments=None)
@@ -35,6 +36,26 @@ def test_a_small_dictionary_or_tuple_inside_a_result_gives_cells():
     (row,), cells = read_table(result)
     assert row == {"result.test.loss": 0.5, "result.interval.0": 1, "result.interval.1": 2}
     assert "no column for result.long, result.self.interval" in cells.note
+
+
+@pytest.mark.parametrize("frozen", [False, True])
+@pytest.mark.parametrize("slots", [False, True])
+def test_only_saved_tables_have_the_fields_of_a_dataclass(frozen, slots, monkeypatch):
+    kind = make_dataclass("Fit", ["peak", "rest"], frozen=frozen, slots=slots)
+    kind.__module__ = __name__
+    monkeypatch.setitem(globals(), "Fit", kind)
+    result = kind(0.5, kind("a", kind(numpy.float64(2), [1])))
+    peak, rest = (0, 1) if frozen and slots else ("peak", "rest")
+    (row,), cells = read_table(result)
+    assert row == {f"result.{peak}": 0.5, f"result.{rest}.{peak}": "a", f"result.{rest}.{rest}.{peak}": 2}
+    assert f"no column for result.{rest}.{rest}.{rest}." in cells.note
+    assert plain_result(JOB, pickle.dumps(result)) == {"value": ...}
+    assert plain_result(JOB, pickle.dumps({"fit": result})) == {"fit": ...}
+
+
+def test_keys_with_the_same_name_get_separate_cells():
+    (row,), _ = read_table({1: 1, "1": 2, "a": {"b": 3}, "a.b": 4})
+    assert row == {"result.1 (2)": 1, "result.1": 2, "result.a.b (2)": 3, "result.a.b": 4}
 
 
 def test_plain_results_cause_no_message():

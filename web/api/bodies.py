@@ -29,6 +29,7 @@ BYTES: Final = "application/octet-stream"
 # The largest JSON or msgpack value that the server converts, in bytes. Converting it takes up to half a second and
 # blocks all other requests.
 VALUE_MAX: Final = 8 << 20
+PANDAS_MAX: Final = 128 << 20  # The limit for a result with a data frame or Series, whose columns are decoded quickly.
 MESSAGES_MAX: Final = 100_000  # The most messages in one request, which matches the broker's default limit.
 # Content types that count as unspecified. curl sends the form type by default, whatever the body is.
 NOT_GIVEN: Final = ("", "application/x-www-form-urlencoded")

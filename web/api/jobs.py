@@ -16,10 +16,11 @@ from ...protocol.headers import SET_BY_CLIENTS, TASK, TIME_LIMIT
 from ...protocol.job_needs import NEED_OPTIONS
 from ...protocol.job_status import JobStatus
 from ...protocol.operations import OPERATIONS
+from ...protocol.values import may_hold_pandas
 from ..access import Caller
 from ..plain import apart
 from .answers import Answer, Api
-from .bodies import MSGPACK, VALUE_BODY, VALUE_MAX, Once, accepts, value_in
+from .bodies import MSGPACK, PANDAS_MAX, VALUE_BODY, VALUE_MAX, Once, accepts, value_in
 from .kinds import Flag, InAddress, Limit, Offset, QueueName, Wait
 from .messages import OPTIONS, Sent, send
 
@@ -128,7 +129,7 @@ async def result_of_job(queue: QueueName, offset: Offset, request: Request, clie
     if outcome.status == JobStatus.DONE and accepts(request, MSGPACK):
         return Response(outcome.data, media_type=MSGPACK)
     size = len(outcome.data or b"")
-    if size > VALUE_MAX:
+    if size > VALUE_MAX and (size > PANDAS_MAX or not may_hold_pandas(outcome.data or b"")):
         raise TooLarge(f"the result has {size} bytes, too many for JSON", f"ask for it with Accept: {MSGPACK}")
     error = outcome.error
     traceback = error.traceback if isinstance(error, JobFailed) else None

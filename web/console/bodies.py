@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from ...common.errors import ProtocolError, visible
+from ...common.text.json_values import with_string_keys
 from ...protocol import values
 from .templates import cut
 
@@ -70,8 +71,8 @@ def _plain(value: Any, depth: int) -> Any:
 
 
 def _pairs(value: Mapping[Any, Any], depth: int) -> Iterator[tuple[str, Any]]:
-    for number, (key, item) in enumerate(value.items()):
+    for number, (key, item) in enumerate(with_string_keys(value).items()):
         if number == ITEMS_MAX:
             yield "…", f"{len(value) - ITEMS_MAX:,} more"
             return
-        yield cut(str(key), STRING_MAX), _plain(item, depth + 1)
+        yield cut(key, STRING_MAX), _plain(item, depth + 1)

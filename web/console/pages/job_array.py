@@ -182,7 +182,7 @@ async def save(request: Request) -> Response:
 
     name = id.replace("/", "-")[:NAME_MAX]
     headers = {"Content-Disposition": f'attachment; filename="{name}.csv"'}
-    if warning := "; ".join(table.warnings + table.notes):
+    if warning := "; ".join([*table.warnings, *table.notes, *sheet.warnings]):
         headers["Penstock-Warning"] = warning.encode("unicode_escape").decode()  # It names the keys of results.
     return StreamingResponse(text(), media_type="text/csv", headers=headers)
 

@@ -216,7 +216,12 @@ async def _outcomes(view: View, jobs: Sequence[JobRow]) -> Sequence[JobOutcome]:
 
 
 def _lines(jobs: Sequence[JobRow], outcomes: Sequence[JobOutcome]) -> str:
-    results = {outcome.id: {"result": outcome.value} for outcome in outcomes}
+    results = {}
+    for outcome in outcomes:
+        try:
+            results[outcome.id] = {"result": outcome.value}
+        except ProtocolError as error:  # The response has started, so its status cannot report this.
+            results[outcome.id] = {"reason": str(error)}
     return "".join(f"{json_text(shallow(job) | results.get(job.id, {}))}\n" for job in jobs)
 
 
