@@ -30,7 +30,7 @@ def test_other_uses_of_a_task_in_a_class_still_work():
     mailer = Mailer()
     assert Mailer.send(None, "x") == mailer.send(mailer, "x") == "x"
     assert (mailer.double(2), mailer.name(), mailer.send.queue) == (4, "Mailer", "send")
-    assert isinstance(vars(Mailer)["send"], penstock.Task)
+    assert isinstance(vars(Mailer)["send"], type(Mailer.double))
 
 
 @pytest.mark.slow
