@@ -26,13 +26,13 @@ READER_S: Final = 0.2  # how long `user_of` may hold the lock
 LOOK_S: Final = 0.05
 
 
-def study_in(directory: str | os.PathLike[str], must_exist: bool) -> Path:
+def study_in(directory: str | os.PathLike[str], must_exist: bool, mode: int = 0o777) -> Path:
     """Return the absolute path of Penstock's subdirectory of a study, and create it unless it `must_exist`."""
     study = Path(directory).expanduser().absolute() / OWN
     if must_exist and not (study / DATA).is_dir():
         raise NotFound(f"{directory} is not a study directory", 'name the directory of `Executor.local("study")`')
     try:
-        study.parent.mkdir(parents=True, exist_ok=True)
+        study.parent.mkdir(mode, parents=True, exist_ok=True)
         study.mkdir(mode=0o700, exist_ok=True)
         (study / ".gitignore").write_text("*\n")
         (study / LOCK).touch()

@@ -86,6 +86,7 @@ def variable(value: str) -> tuple[str, str]:
     "-j", "--jobs", "workers", type=click.IntRange(1), metavar="N",
     help="With --local, run N commands at once.  [default: the number of cores]",
 )  # fmt: skip
+@click.option("--resume", metavar="DIRECTORY", help="With --local, keep the results here, and skip what has succeeded.")
 @click.pass_obj
 def run(
     options: Options,
@@ -103,6 +104,7 @@ def run(
     keep_output: bool,
     local: bool,
     workers: int | None,
+    resume: str | None,
     notify: str | None,
     max_dead: int | None,
     **values: Any,
@@ -134,6 +136,9 @@ def run(
     With --wait or --local, the whole outputs are printed one job after the other. The first job that failed decides
     the exit code. With --local, a pipe on stdin is the list of files.
 
+    With --resume, a command is skipped if it has succeeded with the same words, working directory, --env values and
+    --array index, and its stored output is printed. Files and --env-all are not compared. --dry-run skips nothing.
+
     \b
     Examples:
       penstock job run -- ./simulate --x 3
@@ -146,10 +151,9 @@ def run(
     source = Source.take(values, options.json)
     if sum(each is not None for each in (array, source, each_line)) > 1:
         raise InvalidArgument("several of --array, --from and --each-line are given", "give one of them")
-    if workers is not None and not local:
-        raise InvalidArgument("-j is given without --local", "a pool runs as many commands at once as it has --ranks")
 
     warn = partial(output.warn, as_json=options.json)
+    _check_local(local, workers, resume, values, warn)
     template, lists = [*command], list[list[str]]()
     if (array, source) == (None, None):
         template, lists = _lists(command, each_line, null, local, warn)
@@ -174,7 +178,7 @@ def run(
         spec = JobSpec(queue, COMMAND, chosen | labels.as_labels())
         spec = spec.with_headers({name: value for name, value in own.items() if value})
         if local:
-            return _run_here(spec, packed, workers, notify, max_dead, options)
+            return _run_here(spec, packed, workers, resume, notify, max_dead, options)
         with options.connect() as client:
             check_notify(client, notify)
             check_max_dead(client, max_dead)
@@ -194,9 +198,26 @@ def run(
     return OK
 
 
+def _check_local(
+    local: bool, workers: int | None, resume: str | None, values: dict[str, Any], warn: Callable[[str], None]
+) -> None:
+    """Check the options that need --local, or that do not work with it."""
+    if workers is not None and not local:
+        raise InvalidArgument("-j is given without --local", "a pool runs as many commands at once as it has --ranks")
+    if resume is not None and not local:
+        raise InvalidArgument("--resume is given without --local", "add --local, or use --once ID with a broker")
+    if resume == "":
+        raise InvalidArgument("--resume is empty", "name a directory")
+    if resume and any(values[name] for name in ("id", "after", "after_each")):
+        raise InvalidArgument("--resume is given with --id, --after or --after-each", "leave out these three options")
+    if local and values["once"] is not None:
+        warn("--once has no effect with --local; --resume DIRECTORY skips the commands that have succeeded")
+
+
 def _run_here(
-    spec: JobSpec, packed: PackedJobs, workers: int | None, notify: str | None, max_dead: int | None, options: Options
-) -> int:
+    spec: JobSpec, packed: PackedJobs, workers: int | None, resume: str | None, notify: str | None,
+    max_dead: int | None, options: Options,
+) -> int:  # fmt: skip
     """Run the commands with a private broker and pool, and print the outputs in order as they arrive."""
     from ...client import connect  # Imported late to keep startup fast.
     from ...executor.local.broker import LocalBroker
@@ -204,6 +225,10 @@ def _run_here(
     if notify is not None or os.name == "nt":
         cause = "--notify needs a broker" if notify else "--local needs Linux or macOS"
         raise InvalidArgument(cause, "start `penstock up --allow-commands`, and give --wait instead of --local")
+    if resume is not None:
+        from .resume import run_remaining
+
+        return run_remaining(resume, spec, packed, workers, max_dead, options)
     with (
         closing(LocalBroker(workers, None, commands=spec.queue)) as broker,
         connect(broker.endpoint, retry_for=options.patience) as client,

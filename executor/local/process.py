@@ -196,7 +196,7 @@ class _Helper:
             time.sleep(START_LOOK_S)
         if self._study:
             self._cancel_left_over()
-            _open_study(self._endpoint)
+            _open_study(self._endpoint, asked["commands"] or FUNCTIONS_QUEUE)
             (self._secrets / OPENED).touch()
         if self._cluster is not None:
             from ..cluster.provider import provide
@@ -281,17 +281,17 @@ def _fork(directory: Path, run: Callable[[tuple[int, int]], object]) -> int:
         os._exit(1)
 
 
-def _open_study(endpoint: str) -> None:
+def _open_study(endpoint: str, queue: str = FUNCTIONS_QUEUE) -> None:
     """Make the queue keep its results, and cancel the calls of an earlier program, for which nobody waits any more."""
     from ...client import connect
 
     with connect(endpoint, name="penstock study") as client:
-        client.create_queue(FUNCTIONS_QUEUE, exist_ok=True, result_ttl=KEPT, unique=KEPT)
+        client.create_queue(queue, exist_ok=True, result_ttl=KEPT, unique=KEPT)
         # Count back from the latest call instead of from today, because this run may continue after a long break.
-        for job in client.search_jobs(FUNCTIONS_QUEUE, limit=1).jobs:
+        for job in client.search_jobs(queue, limit=1).jobs:
             if job.submitted_at is not None:
-                client.jobs(FUNCTIONS_QUEUE, status="cancelled", until=job.submitted_at - ABANDONED_S).forget()
-        client.jobs(FUNCTIONS_QUEUE, status="unfinished").cancel()
+                client.jobs(queue, status="cancelled", until=job.submitted_at - ABANDONED_S).forget()
+        client.jobs(queue, status="unfinished").cancel()
 
 
 if __name__ == "__main__":

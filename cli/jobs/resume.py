@@ -1,0 +1,89 @@
+"""Runs the commands of `job run --local --resume` that have not succeeded yet.
+
+The private broker keeps its data in a study directory, and cancels the jobs of an earlier run before its pool starts.
+A command's fingerprint is the deduplication id of its latest job.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import closing
+from hashlib import sha256
+from itertools import compress
+from json import dumps
+
+from ...client import Client, JobArray, connect
+from ...client.connection.operations import find_jobs
+from ...client.jobs.commands import COMMANDS_QUEUE
+from ...client.jobs.completions import statuses
+from ...client.jobs.packed_jobs import PackedJobs
+from ...client.jobs.spec import JobSpec
+from ...client.types.job_ids import spans_of
+from ...common.errors import AlreadyExists, InvalidArgument
+from ...executor.local.broker import LocalBroker
+from ...executor.study import study_in
+from ...protocol.headers import KEEP_OUTPUT
+from ...protocol.job_status import JobStatus
+from ...protocol.values import unpack
+from ..common import output
+from ..common.options import Options
+from .outputs import Outputs
+from .submitted import limit_dead
+
+
+def run_remaining(
+    directory: str, spec: JobSpec, packed: PackedJobs, workers: int | None, max_dead: int | None, options: Options
+) -> int:
+    """Run the commands that have no result in `directory`, print the outputs of all, and return the exit code."""
+    ids = [*_fingerprints(packed)]
+    with closing(_start(directory, workers)) as broker, connect(broker.endpoint, retry_for=options.patience) as client:
+        try:
+            if offsets := _succeeded(client, ids):
+                skipped = f"skipped {len(offsets):,} of {len(ids):,} commands that succeeded earlier"
+                output.warn(f"{skipped}; changed files are not noticed", options.json)
+            is_left = [id not in offsets for id in ids]
+            if left := [*compress(ids, is_left)]:
+                chosen = {**spec.options, "ids": left, "if_exists": "join", "labels": None, "once": None}
+                # A later run may have another --queue, and may print the whole output even if this run has --json.
+                kept = spec._replace(queue=COMMANDS_QUEUE, options=chosen).with_headers({KEEP_OUTPUT: True})
+                with PackedJobs() as bodies:
+                    bodies.extend(compress(packed, is_left))
+                    new = client._run(client._submit_packed(broker.fitted(kept), bodies))
+                limit_dead(client, new, max_dead)
+                offsets.update(zip(left, new._all_offsets(), strict=True))
+            jobs = JobArray(client._connection, COMMANDS_QUEUE, spans_of(offsets[id] for id in ids))
+            return Outputs(client, jobs, options.json, shown_queue=spec.queue).print_all(packed)
+        except KeyboardInterrupt:
+            broker.interrupt()  # Commands may still succeed until the pool has stopped.
+            count = len(ids) - len(_succeeded(client, ids))
+            output.warn(f"{count:,} of {len(ids):,} commands are left; repeat this command to continue", options.json)
+            raise
+
+
+def _start(directory: str, workers: int | None) -> LocalBroker:
+    try:
+        return LocalBroker(workers, None, study_in(directory, must_exist=False, mode=0o700), commands=COMMANDS_QUEUE)
+    except AlreadyExists as error:
+        error.hint = "wait until that run has ended, or give --resume another directory"
+        raise
+    except InvalidArgument as error:
+        error.hint = "give --resume a directory that you can write to"
+        raise
+
+
+def _fingerprints(packed: PackedJobs) -> Iterator[str]:
+    """Yield an id for each command, and number equal commands. The index of --array is one of the variables."""
+    seen: Counter[str] = Counter()
+    for call in map(unpack, packed):
+        digest = sha256(dumps([call["command"], call["cwd"], call["env"]], sort_keys=True).encode()).hexdigest()[:32]
+        seen[digest] += 1
+        yield f"{digest}-{seen[digest]}"
+
+
+def _succeeded(client: Client, ids: list[str]) -> dict[str, int]:
+    """Return the offsets of the jobs that are done, by fingerprint."""
+    offsets = client._run(find_jobs(COMMANDS_QUEUE, ids))
+    known = {offset: id for offset, id in zip(offsets, ids, strict=True) if offset is not None}
+    infos = client._run(statuses(COMMANDS_QUEUE, sorted(known)))
+    return {known[info.offset]: info.offset for info in infos if info.status == JobStatus.DONE}

@@ -1,0 +1,172 @@
+"""`job run --local --resume` runs only what has not succeeded, and prints what an uninterrupted run prints."""
+
+import json
+import os
+import shutil
+import signal
+import subprocess
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+from kit.waiting import LIMIT_S, wait_until
+
+from penstock.cli.local.processes import PENSTOCK
+from penstock.common.system import system
+
+pytestmark = pytest.mark.slow
+
+LOCAL = [*PENSTOCK, "job", "run", "--local", "-j", "2"]
+RESUME = [*LOCAL, "--resume", "state"]
+# A command hangs if NAME.hang exists, and then answers SIGTERM with 0, which must not count as a success.
+SCRIPT = """
+if [ -e "$1.hang" ]; then trap 'exit 0' TERM; echo half >"$1.out"; echo $$ >"$1.pid"; sleep 100 & wait; fi
+if [ -e old ] && kill -0 "$(cat old)" 2>/dev/null; then echo "a command of the killed run is alive"; fi
+echo "$1" >>ran
+case $1 in bad) exit 3;; killed) kill -9 $$;; big) seq 400000; printf '\\377' >&2;; *.txt) cksum "$1" >"$1.out";; esac
+echo "$1"
+"""
+WORK = ["sh", "-c", SCRIPT, "sh", "{}"]
+
+
+@pytest.fixture(autouse=True)
+def in_own_directory(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def run(*words, **more):
+    done = subprocess.run(words, stdin=subprocess.DEVNULL, capture_output=True, timeout=LIMIT_S, **more)
+    return done.returncode, done.stdout, done.stderr
+
+
+def ran():
+    """Return the commands that have run since the last call."""
+    names = Path("ran").read_text().split()
+    Path("ran").write_text("")
+    return sorted(names)
+
+
+@contextmanager
+def hanging_at(name, names):
+    """Yield a run that has printed all outputs before the command `name`, which hangs. Kill the run afterwards."""
+    hang, pid, printed = Path(f"{name}.hang"), Path(f"{name}.pid"), Path("printed")
+    hang.touch()
+    with printed.open("w") as stdout, open("errors", "w") as stderr:
+        process = subprocess.Popen(
+            [*RESUME, "-j", "1", *WORK, ":::", *names], stdout=stdout, stderr=stderr,
+            preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),
+        )  # fmt: skip
+    try:
+        wait_until(lambda: pid.exists() and pid.read_text(), "the command hangs")
+        wait_until(lambda: printed.read_text().split() == names[: names.index(name)], "the outputs are printed")
+        yield process
+    finally:
+        process.kill()
+        process.wait()
+    hang.unlink()
+    pid.replace("old")
+
+
+@pytest.mark.skipif(shutil.which("parallel") is None, reason="GNU parallel is not installed")
+@pytest.mark.parametrize("count", [6, pytest.param(300, marks=pytest.mark.long)])
+def test_a_run_that_is_killed_twice_leaves_the_same_files_as_gnu_parallel(count):
+    names = [f"{number:03}.txt" for number in range(count)]
+    Path("gnu").mkdir()
+    for name in names:
+        Path(name).write_text(name)
+        Path("gnu", name).write_text(name)
+    with hanging_at(names[count // 3], names):
+        pass
+    with hanging_at(names[2 * count // 3], names) as process:  # This time, the broker and the pool die too.
+        for child in [pid for pid in system.pids() if system.parent_of(pid) == process.pid]:
+            os.kill(child, signal.SIGKILL)
+    code, stdout, stderr = run(*RESUME, *WORK, ":::", *names)
+    environment = os.environ | {"PARALLEL_HOME": os.getcwd()}
+    assert (code, stdout, b"") == run(
+        "parallel", "--will-cite", "-kq", *WORK, ":::", *names, cwd="gnu", env=environment
+    )
+    ours, theirs = ({it.name: it.read_bytes() for it in Path(place).glob("*.txt*")} for place in (".", "gnu"))
+    assert (ours, len(ours), ran()) == (theirs, 2 * count, names)
+    assert f"skipped {2 * count // 3} of {count} " in stderr.decode()
+    assert stderr.count(b"\n") == 1
+
+
+@pytest.mark.long
+def test_a_second_run_is_refused_and_ctrl_c_says_what_is_left():
+    with hanging_at("b", ["a", "b", "c"]) as process:
+        code, _, stderr = run(*RESUME, *WORK, ":::", "x")
+        assert code
+        assert f"in use by process {process.pid}" in stderr.decode()
+        process.send_signal(signal.SIGINT)
+        assert process.wait(LIMIT_S) == 130
+    assert "2 of 3 commands are left" in Path("errors").read_text()
+    assert Path("state").stat().st_mode & 0o077 == 0
+
+
+@pytest.mark.long
+def test_commands_that_have_left_the_list_do_not_run():
+    with hanging_at("b", ["a", "b", "c"]):
+        pass
+    assert run(*RESUME, *WORK, ":::", "d", "a")[:2] == (0, b"d\na\n")
+    assert ran() == ["a", "d"]
+
+
+@pytest.mark.long
+def test_a_changed_list_prints_what_an_uninterrupted_run_prints():
+    run(*RESUME, "--json", *WORK, ":::", "a", "big", "bad")
+    words = ["-j1", "--queue", "other", *WORK, ":::", "bad", "big", "a", "killed", "a"]  # Errors name the rank.
+    expected = run(*LOCAL, *words)
+    ran()
+    for again in ["a", "bad", "killed"], ["bad", "killed"]:
+        code, stdout, stderr = run(*RESUME, *words)
+        assert ((code, stdout, stderr.partition(b"\n")[2]), ran()) == (expected, again)
+    _, stdout, stderr = run(*RESUME, "--json", *words)
+    assert [json.loads(line)["id"] for line in stdout.splitlines()] == [f"other/{index}" for index in range(5)]
+    assert b"commands/" not in stdout
+    assert "skipped 3 of 5" in json.loads(stderr.splitlines()[0])["warning"]
+
+
+@pytest.mark.long
+def test_the_directory_the_variables_and_the_index_identify_a_command():
+    Path("state").mkdir()
+    Path("state/data").write_text("mine")
+    for options, expected in [
+        ("--array 1-2 --env A=1 --env B=2 --once x", ["1", "2"]),
+        ("--array 2-3 --env B=2 --env A=1 --once x --max-failures 2 --env-all", ["3"]),
+        ("--array 2 --env A=1 --env B=3", ["2"]),
+        ("--array 2 --env A=1 --env B=3 --cwd state", ["2"]),
+    ]:
+        words = ["sh", "-c", 'echo $PENSTOCK_JOB_INDEX >>"$0"', os.path.abspath("ran")]
+        assert (run(*RESUME, *options.split(), *words)[0], ran()) == (0, expected)
+    assert Path("state/data").read_text() == "mine"
+    assert Path("state/penstock-study").stat().st_mode & 0o077 == 0
+
+
+@pytest.mark.long
+def test_a_list_that_was_saved_on_windows_has_the_same_commands():
+    for data, expected in (b"a\nb\n", ["a", "b"]), (b"\xef\xbb\xbfa\r\nb\r\n\r\n", []):
+        Path("list").write_bytes(data)
+        assert (run(*RESUME, "--each-line", "list", *WORK)[:2], ran()) == ((0, b"a\nb\n"), expected)
+
+
+@pytest.mark.parametrize(
+    "options",
+    ["--resume s", "--local --resume=", "--local --resume file", "--local --resume s --id 1", "--local --once x"],
+)
+def test_options_that_cannot_work_are_reported(options):
+    Path("file").touch()
+    code, _, stderr = run(*PENSTOCK, "job", "run", *options.split(), "true")
+    assert (code == 0, b"--resume" in stderr, os.listdir()) == ("--once" in options, True, ["file"])
+
+
+@pytest.mark.long
+def test_results_and_long_outputs_are_kept_for_months():
+    words = [*RESUME, *WORK, ":::", "a", "big"]
+    expected = run(*words)[:2]
+    for days in 40, 80, 120:  # Each break advances the broker's own time by at most a day.
+        Path(f"{days}").mkdir()
+        Path(f"{days}/sitecustomize.py").write_text(
+            f"import time\nreal = time.time_ns\ntime.time_ns = lambda: real() + {days} * 86_400 * 10**9\n"
+        )
+        assert run(*words, env=os.environ | {"PYTHONPATH": os.path.abspath(f"{days}")})[:2] == expected
+    assert ran() == ["a", "big"]
