@@ -160,7 +160,8 @@ def result(
     retried_as. Of arguments above the queue's --max-kept-arguments, by default 1 KiB, only the small values are
     written. To save all jobs of a queue, give its name as ID.
 
-    The file starts with a byte order mark for Excel, and has lists and nested dictionaries as JSON.
+    The file starts with a byte order mark for Excel, and has lists and nested dictionaries as JSON. Read the JSON of a
+    data frame with pandas.DataFrame.from_dict(value, orient="tight").
 
     A string that a spreadsheet would take for a number, a date or a formula starts with an apostrophe, and a
     cell has at most 32,000 characters. --parquet writes the same columns with their exact values and types.

@@ -112,7 +112,8 @@ def _cells(column: Any) -> list[Any]:
     """Return the values of a pandas column or index, with None for each missing value."""
     if hasattr(type(column), "levels"):
         column = column.set_names([None] * column.nlevels)  # A level's name may be another level's number.
-        return [*zip(*(_cells(column.get_level_values(at)) for at in range(column.nlevels)), strict=True)]
+        levels = [_cells(column.get_level_values(at)) for at in range(column.nlevels)]
+        return [*zip(*levels, strict=True)] if len(levels) > 1 else levels[0]
     return [None if is_gap else it for it, is_gap in zip(column.tolist(), column.isna().tolist(), strict=True)]
 
 

@@ -174,6 +174,11 @@ def test_a_value_comes_out_whole(kind, shape, client, queue, command, web, tmp_p
         assert web.get(f"/v1/tables/{table}/rows/key").json()["value"] == served
 
 
+def test_counts_by_one_column_can_be_looked_up_again():
+    counts = pandas.DataFrame({"k": [*"aab"]}).value_counts(["k"]).to_frame()
+    assert pandas.DataFrame.from_dict(jsonable(counts), orient="tight").loc["a", "count"] == 2
+
+
 def test_pandas_reads_a_data_frame_back():
     frame = ROWS["table"][0]
     for each in frame, frame.iloc[:, :1].T:
