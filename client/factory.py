@@ -60,7 +60,7 @@ def connect(
             tracing is on only if `PENSTOCK_TRACING` is `1`.
 
     Raises:
-        Timeout: No node answered within `retry_for`.
+        Timeout: No node answered, or only replicas did, within `retry_for`.
         NoQuorum: Nodes answer, but there is no primary.
         Unauthenticated: The credentials are missing or wrong.
         LimitReached: The broker accepts no more clients, or this process has no file descriptors left.

@@ -83,7 +83,13 @@ class AboutNode:
             client = self._client_of(primary)
             key = nodes_for_clients(self.raft, state, around.about).get(client or "", "") if state.access.realm else ""
             return NotPrimary(f"node {self.raft.node} is a replica", "ask the primary", client, key, around.machine)
-        return NoQuorum("no primary is known: too few nodes are alive, or they are electing one", "try again")
+        node, voters = self.raft.node, self.raft.members.voters
+        why, hint = "the nodes are connected, but have not elected one", "check the nodes' logs, disks and load"
+        if node not in voters:
+            why, hint = f"node {node} is not a voter", "check its log, or ask another node"
+        elif missing := ", ".join(f"node {it}" for it in voters if it != node and it not in around.connected):
+            why, hint = f"node {node} cannot reach {missing}", "start the nodes that are down, or repair the network"
+        return NoQuorum(f"no primary is known: {why}", hint)
 
     def _client_of(self, node: int) -> str | None:
         known = self.raft.addresses.get(node) or self.context.state.addresses.get(node)

@@ -134,26 +134,32 @@ class Options:
         from ...client import connect  # Imported late to keep startup fast.
 
         where = list(self.endpoints)
-        with self.reaching(where):
+        with self.reaching(where, read_only):
             return connect([*self.endpoint] or None, user=self.user, retry_for=self.patience, read_only=read_only)
 
     @contextmanager
-    def reaching(self, where: Sequence[str]) -> Iterator[None]:
+    def reaching(self, where: Sequence[str], read_only: bool = False) -> Iterator[None]:
         """Add a helpful hint to errors from connecting to the endpoints in `where`.
 
         With --json, also silence the client's log within the block.
         """
         from ...client.connection.base_connection import log
         from ...client.connection.io_loop import NOT_ATTEMPTED
+        from ...client.session.session import ONLY_REPLICAS
 
         was_silent, log.disabled = log.disabled, log.disabled or self.json
         try:
             yield
-        except NoQuorum as error:
-            hint = "`penstock node list` shows which nodes are down; commands that only read work with --local"
-            what = f"the cluster elected no primary within {self.patience:g} s: too few of its nodes are connected"
-            raise NoQuorum(what, hint) from error
-        except (Timeout, Closed) as error:
+        except (NoQuorum, Timeout, Closed) as error:
+            what = f"no primary answers within {self.patience:g} s: {error.message.split(' s: ', 1)[-1]}"
+            if isinstance(error, NoQuorum):
+                if read_only:  # Scripts see this text among the problems of `health --ready`.
+                    why = "too few of its nodes are connected"
+                    what = f"the cluster elected no primary within {self.patience:g} s: {why}"
+                hint = "`penstock node list` shows the nodes; commands that only read work with --local"
+                raise NoQuorum(what, f"{error.hint}; {hint}") from error
+            if ONLY_REPLICAS in error.message:
+                raise Closed(what, error.hint) from error
             refusal = re.search(f"{NOT_ATTEMPTED} [^;]*", str(error))
             raise Closed(
                 f"no broker answers at {', '.join(where)} within {self.patience:g} s",

@@ -58,6 +58,7 @@ END_WAIT_REVISION = 5  # the first protocol revision with the request `end_wait`
 WRITES_AHEAD = 3  # With this many write requests in flight, single jobs wait for a reply and are merged.
 DELAYED_MS = 100  # A long poll that is sent later than this asks only for the rest of its wait.
 WAITING_CHECK_MS = 1_000  # how often to check for expired requests while connecting
+ONLY_REPLICAS = "replicas answer, but the primary"  # The command line recognizes an error by these words.
 
 
 class State(Enum):
@@ -123,6 +124,8 @@ class Session:
         self._why = "nobody has answered yet"
         # The reason why a reachable node has not served this client since the connection was lost.
         self._unserved: NoQuorum | LimitReached | None = None
+        # The nodes that answered their last attempt in this outage, each with the primary that it named, if any.
+        self._answering: dict[str | None, str | None] = {}
 
     # -- events ----------------------------------------------------------------------------------------------------
 
@@ -211,6 +214,7 @@ class Session:
         """Handle a connection that was lost or could not be made."""
         if self.state not in (State.DISCONNECTED, State.CLOSED):
             self._why = why
+            self._answering.pop(self.endpoint, None)
             self._note_break(now_ms)
             self._drop(now_ms)
 
@@ -229,6 +233,7 @@ class Session:
             self.disconnected(now_ms, str(error))
             return
         self._rejections[self.endpoint or ""] = error
+        self._answering[self.endpoint] = None
         self._why = str(error)
         if self._rejections.keys() >= {*self._node_selection.endpoints}:
             self._fail_all(error)
@@ -279,6 +284,7 @@ class Session:
                 self._connect(now_ms)
         elif now_ms >= self._deadline_ms:
             self._why = f"{self.endpoint} did not accept the connection in time"
+            self._answering.pop(self.endpoint, None)
             self._drop(now_ms, silent=True)
 
     def close(self, error: PenstockError) -> None:
@@ -353,9 +359,7 @@ class Session:
             error = from_body(status, body)
             self._why = str(error)
             if status in TEMPORARY:
-                if isinstance(error, NoQuorum):
-                    self._unserved = NoQuorum(error.message, "start the nodes that are down")
-                elif isinstance(error, LimitReached):
+                if isinstance(error, NoQuorum | LimitReached):
                     self._unserved = error
                 self._follow(error)
             else:
@@ -377,6 +381,7 @@ class Session:
             raise ProtocolError(f"the reply to hello has a missing or wrong field: {error}") from error
         self._learn(body, now_ms)
         self._rejections.clear()
+        self._answering.clear()
         if session != self.id:
             if not isinstance(session, str):
                 raise ProtocolError(f"the answer to hello has the session {session!r}")
@@ -492,7 +497,8 @@ class Session:
                 f"the primary is at {error.endpoint} on the machine of {self.endpoint}, and not on this one",
                 "give endpoints that reach all nodes from this machine, for example through tunnels",
             )
-        self._node_selection.refused(self.known_nodes.primary_of(error))
+        self._answering[self.endpoint] = primary = self.known_nodes.primary_of(error)
+        self._node_selection.refused(primary)
 
     def _never_served(self, request: Request, error: PenstockError, now_ms: int) -> PenstockError:
         """Return `error`, or NoQuorum if the nodes kept redirecting the request to each other."""
@@ -567,9 +573,18 @@ class Session:
             if is_late and not request.done and type(request) is not KeptRequest:
                 self._give_up(request, self._not_served(request))
 
+    def _describe_unreachable(self) -> str:
+        """Describe a primary that replicas name but that does not answer, or return "" if there is none."""
+        for primary in map(self._answering.get, self._node_selection.endpoints):
+            if primary and primary not in self._answering and not isinstance(self._unserved, LimitReached):
+                return f"{ONLY_REPLICAS} at {primary} does not"
+        return ""
+
     @property
     def missing(self) -> str:
         """A description of what the disconnected client is waiting for, for use in a warning."""
+        if unreachable := self._describe_unreachable():
+            return f"no service ({unreachable})"
         names = ", ".join(self._node_selection.endpoints)
         return (
             f"no broker at {names}" if self._unserved is None else f"no service at {names} ({self._unserved.message})"
@@ -590,6 +605,10 @@ class Session:
 
     def _not_served(self, request: Request) -> PenstockError:
         op, waited_s, names = request.op, self._retry_ms_of(request) / 1000, ", ".join(self._node_selection.endpoints)
+        if (unreachable := self._describe_unreachable()) and (self._unserved or not self._rejections):
+            kind = Timeout if self._unserved is None else NoQuorum
+            hint = "check that the primary runs, and that the network and firewalls let this machine reach it"
+            return kind(f"{op!r} reached no primary within {waited_s:g} s: {unreachable}", hint)
         if isinstance(self._unserved, LimitReached):
             # A client that has never connected gets the LimitReached error. Other clients get a retryable Timeout
             # below.
@@ -611,7 +630,7 @@ class Session:
             self._finish(request, Closed(f"{self.endpoint}: the connection was lost before the answer came"))
 
     def _why_not(self) -> str:
-        return "" if self.state is State.READY else f"not connected: {self._why}"
+        return "" if self.state is State.READY else f"not connected: {self._describe_unreachable() or self._why}"
 
     def _give_up(self, request: Request, error: PenstockError) -> None:
         self._finish(request, error)

@@ -454,3 +454,16 @@ def test_a_replica_tells_the_same_events_as_its_primary() -> None:
     events = [node.event_buffer.after((0, -1), TYPES, 100) for node in (primary.node, replica.node)]
     assert events[0] == events[1]
     assert [it.type for it in events[0][0]] == ["node.primary", "queue.created", "queue.paused", "queue.resumed"]
+
+
+@pytest.mark.parametrize(
+    ("connected", "reason"),
+    [(set(), "cannot reach node 2, node 3"), ({2}, "cannot reach node 3"), ({2, 3}, "have not elected one")],
+)
+def test_a_node_without_a_primary_advises_starting_only_unreachable_nodes(connected: set[int], reason: str) -> None:
+    replica = Replica()
+    replica.node.around.connected = connected
+    reply = replica.reply()
+    assert reply.status == "NoQuorum"
+    assert reply.body["message"].endswith(reason)
+    assert ("start" in reply.body["hint"]) == (connected != {2, 3})
