@@ -534,6 +534,7 @@ OPERATIONS = {
         defaults=Optional(ListOf(Row(queue=OTHER_NAME, task=Text()), limits.SOURCES_MAX, 0), ()),
         blocks=Optional(FLAG),
     ),
+    "pool_failure": _uncounted(ANYONE, host=Text(), tasks=Text(), started_ms=MOMENT, why=Text()),
     "tasks_declare": _counted(
         may(PULL), queue=NAME, tasks=ListOf(Row(task=Text(), properties=MAP), limits.WANTED_MAX),
         code=Optional(Row(version=Text(100), default=Text(), modules=Text(limits.DIGESTS_MAX))),

@@ -15,6 +15,7 @@ from .client_connections import ClientConnections, nodes_for_clients
 from .turn_context import TurnContext
 
 OF_THIS_NODE = ("ping", "status", "cluster", "crash", "snapshot")
+SLOW_DISK_MS = 2_000  # A disk is slow if the slow commits of the last minute took this long together.
 
 
 class AboutNode:
@@ -101,6 +102,11 @@ class AboutNode:
         primary = about["primary"] if self.raft.is_primary else self._client_of(self.raft.primary)
         counters = {**vars(context.counters), "internal_errors": context.errors.count}
         activity = {"refuses_results": context.refuses_results, "thinning": self._is_thinning()}
+        slow = [round(ms) for at_ms, ms in counters.pop("latest_slow") if abs(context.wall_ms - at_ms) < 60_000]
+        troubles = {
+            "slow_disk_ms": max(slow) if sum(slow) >= SLOW_DISK_MS else None,
+            "failing_pools": self.blocking.pools.failures.list_repeated(context.now_ms),
+        }
         return {
             **about, "primary": primary, "role": self.raft.role.value, "term": self.raft.term,
             "storage": context.disk.usage() | activity,
@@ -115,4 +121,5 @@ class AboutNode:
             "counters": counters,
             "failed_entry": None if failed is None else [failed.index, failed.title, failed.error],
             "skipped_entries": list(state.skipped.items()),
+            **{name: value for name, value in troubles.items() if value},
         }  # fmt: skip

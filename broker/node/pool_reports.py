@@ -15,6 +15,7 @@ from ...protocol.limits import WANTED_MAX
 from ...protocol.operations import WORKER
 from ..state.access import Caller
 from ..state.state import State
+from .pool_failures import PoolFailures
 
 HEARD_MS: Final = 7_000  # A pool counts as gone after this long without a report, which means three missed reports.
 # The most ranks, hosts and queues in one reply. The pool that crosses the limit is still included. Without a limit, a
@@ -38,10 +39,12 @@ class PoolReports:
 
     def __init__(self) -> None:
         self._heard: dict[int, _Heard] = {}
+        self.failures = PoolFailures()
 
     def add(self, session_id: int, about: dict[str, Any], now_ms: int) -> None:
         self.forget(session_id)
         self._heard[session_id] = _Heard(now_ms, about)
+        self.failures.forget_if_ready(about)
         self._forget_old(now_ms)
 
     def forget(self, session_id: int) -> None:

@@ -60,7 +60,7 @@ from .turn_context import LARGE_BYTES, READERS, SHARE_MAX, Frames, TurnContext
 ACCESS_WORK = SHARE_MAX // 2
 # Operations that change something although they are not logged under a sequence number. A read-only copy refuses them
 # too.
-NO_READS = ("pull", "pool_report", "cluster_transfer", "crash", "snapshot")
+NO_READS = ("pull", "pool_report", "pool_failure", "cluster_transfer", "crash", "snapshot")
 OUTCOMES = cmd.Complete, cmd.Nack, cmd.Reject
 NO_VALUES: tuple[str, ...] = ()
 NOTIFYING = ("job_notify", "queue_notify")
@@ -402,6 +402,9 @@ class RequestHandler:
             user = None if caller is None else caller.user_name
             self.pools.add(session.id, {**args, "user": user, **self._token_of(route)}, context.now_ms)
             self._note_pool(session, args)
+            context.reply(route, sequence, {})
+        elif op == "pool_failure":
+            self.pools.failures.add(args, caller, context.now_ms)
             context.reply(route, sequence, {})
         elif op == "cluster_transfer":
             self.transfer_target = membership.check_transfer(self.raft, args)

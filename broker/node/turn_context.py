@@ -7,6 +7,7 @@ the end of the turn, when `Node` hands everything to the broker's loop.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Protocol
@@ -99,6 +100,8 @@ class Counters:
     slow_commits: int = 0
     commit_max_ms: float = 0.0
     commit_times: Histogram = field(default_factory=Histogram)
+    # The wall-clock time and the duration of the latest slow commits, in milliseconds.
+    latest_slow: deque[tuple[float, float]] = field(default_factory=lambda: deque(maxlen=240))
     appended: int = 0
     delivered: int = 0
     acked: int = 0

@@ -44,6 +44,7 @@ class CommitStats:
             counters.commit_max_ms = round(ms, 1)
         if ms > SLOW_MS:
             counters.slow_commits += 1
+            counters.latest_slow.append((time.time() * 1000, ms))
             if end_s - self._warned_s >= WARN_S:
                 self._warned_s = end_s
                 logger.warning(

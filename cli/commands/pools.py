@@ -206,7 +206,7 @@ def start(
     with lasting_imports():
         from ...compute.loading.task_module import search_here
         from ...compute.pool.config import PoolConfig
-        from ...compute.pool.pool import run_pool
+        from ...compute.pool.pool import run_pool, run_supervised
     if parent_pid is not None:
         search_here(first=True)
     if log is not None and not detach:
@@ -215,7 +215,8 @@ def start(
         settings[f"{name}_s"] = settings.pop(name)
     tasks = tasks or ("" if settings["allow"] or settings["allow_commands"] else DEMO_TASKS)
     config = PoolConfig(endpoint=options.endpoints, tasks=tasks, mpi=not no_mpi, timeout_s=options.timeout, **settings)
-    return _detach(config, log, options) if detach else run_pool(config)
+    run = run_pool if parent_pid is None else run_supervised
+    return _detach(config, log, options) if detach else run(config)
 
 
 @pool.command(name="list")

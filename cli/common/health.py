@@ -16,7 +16,7 @@ from ...client import alerts
 from ...client.health import READY_S, REFUSES_RESULTS, problems_in
 from ...common.errors import Closed, LimitReached, NoQuorum, NotFound, PenstockError, PermissionDenied, Unauthenticated
 from . import output
-from .health_warnings import find_warnings
+from .health_warnings import find_slow_disks, find_warnings
 from .options import Options
 
 if TYPE_CHECKING:
@@ -64,6 +64,8 @@ def attention(options: Options, cluster: ClusterInfo) -> list[str]:
 
     Also print warnings. `cluster` may come from a node that knows no primary.
     """
+    for text in find_slow_disks(options, cluster):
+        output.warn(text, options.json)
     if cluster.primary is None:
         return [*map(_line, alerts.of_cluster(cluster))]
     with options.connect() as client:

@@ -5,16 +5,20 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from itertools import combinations
 from typing import TYPE_CHECKING, Final
 
-from ...common.errors import InvalidArgument, NotFound
+from ...client.alerts import name_node
+from ...common.errors import InvalidArgument, NotFound, PenstockError
 from ...common.units import age_text, moment_text
 from ...protocol.headers import pool_option
 
 if TYPE_CHECKING:
     from ...client import Client
+    from ...client.types.cluster_info import ClusterInfo
     from ...client.types.info import PoolOffer
+    from .options import Options
 
 SOON_MS: Final = 14 * 86_400_000
 
@@ -26,6 +30,29 @@ def find_warnings(client: Client) -> Iterator[str]:
     offers = client._run(pool_offers())
     for check in (_check_code, _check_tokens, _check_waits):
         yield from check(client, offers)
+    for it in client.status().get("failing_pools", ()):
+        text = f"the pool of {it['tasks']} on {it['host']} keeps failing to start: {it['why']} (see that host's log)"
+        yield "".join(char if char.isprintable() else " " for char in text)
+
+
+def find_slow_disks(options: Options, cluster: ClusterInfo) -> Iterator[str]:
+    """Ask each living node about its disk, and yield the warnings. This needs no primary."""
+    with options.connect(read_only=True) as client:
+        first = client.status()
+    for member in filter(cluster.answers, cluster.members):
+        status, disk = first, f"the disk of node {name_node(member)}"
+        if member.node != first["node"] and member.endpoint:
+            try:
+                with replace(options, endpoint=(member.endpoint,)).connect(read_only=True) as client:
+                    status = client.status()
+            except PenstockError as error:
+                yield f"{disk} was not checked: {error.message}"
+        # Through a tunnel, a node's address may lead to another broker.
+        if (status["cluster"], status["node"]) == (first["cluster"], member.node) and "slow_disk_ms" in status:
+            yield (
+                f"{disk} is slow, and commits took up to {status['slow_disk_ms']} ms in the last minute: "
+                f"move {status['data']} to a disk that the jobs do not use"
+            )
 
 
 def _check_code(client: Client, offers: Sequence[PoolOffer]) -> Iterator[str]:

@@ -27,6 +27,7 @@ from pathlib import Path
 from types import FrameType
 
 from ...client import Client, connect
+from ...client.connection.operations import command
 from ...client.jobs.functions import EVERYTHING
 from ...client.login.starting_pools import announce_pool
 from ...client.trace_choice import tracing_of_pool
@@ -49,7 +50,7 @@ from .queue_source import QueueSource
 from .queue_watch import QueueWatch
 from .registry import PoolState, StateFile, pool_status, read_state, state_path, wait_until
 from .reloading import Reloader
-from .reporter import PoolReporter
+from .reporter import TEXT_MAX, PoolReporter
 from .stand_ins import full_names
 from .supervisor import Supervisor
 from .task_queues import prepare_queues, warn_of_waiting_jobs
@@ -59,7 +60,7 @@ log = logging.getLogger("penstock")
 RETRY_FOR_S = 25  # How long requests to the broker are retried. Other clients use the same default.
 
 
-def run_pool(config: PoolConfig, output: tuple[int, int] | None = None) -> int:
+def run_pool(config: PoolConfig, output: tuple[int, int] | None = None, failed: Callable[[str], object] = str) -> int:
     """Run a pool in this process, and return an exit code.
 
     The pool runs until SIGTERM or SIGINT arrives, its end time is reached, or it has been idle for too long. The exit
@@ -67,7 +68,7 @@ def run_pool(config: PoolConfig, output: tuple[int, int] | None = None) -> int:
     the main thread.
 
     `output` holds file descriptors for the stdout and stderr of the worker processes. If it is given, what jobs print
-    goes only there.
+    goes only there. `failed` is called with the reason for the exit code 1.
 
     Before anything starts, this raises InvalidArgument or NotFound if the tasks module cannot be imported, a queue has
     no task, or mpiexec is missing. It raises LimitReached if the ranks would need more open files than this machine
@@ -76,10 +77,39 @@ def run_pool(config: PoolConfig, output: tuple[int, int] | None = None) -> int:
     """
     with ExitStack() as starting:
         starting.enter_context(announce_pool(config.endpoints))
-        return run_and_tell(config, output, lambda supervisor: starting.close())
+        return run_and_tell(config, output, lambda supervisor: starting.close(), failed)
 
 
-def run_and_tell(config: PoolConfig, output: tuple[int, int] | None, started: Callable[[Supervisor], object]) -> int:
+def run_supervised(config: PoolConfig) -> int:
+    """Run a pool that is restarted if it fails, and tell the broker about its failure, for `health --all`."""
+    about = {
+        "host": socket.gethostname(),
+        "tasks": _name_tasks(config)[:TEXT_MAX],
+        "started_ms": time.time_ns() // 10**6,
+    }
+
+    def report(error: str) -> None:
+        # Leave out what the processes have printed, because the output of jobs needs the right to read.
+        why = error.partition(" The processes printed:")[0].encode(errors="replace").decode()[:TEXT_MAX]
+        try:
+            with connect(config.endpoints, retry_for=2) as client:
+                client._run(command("pool_failure", **about, why=why))
+        except PenstockError as refusal:  # The broker is unreachable, or older than 0.8.0.
+            log.debug("the broker was not told that the pool has failed: %s", refusal)
+
+    try:
+        return run_pool(config, failed=report)
+    except Exception as error:
+        report(error.message if isinstance(error, PenstockError) else repr(error))
+        raise
+
+
+def run_and_tell(
+    config: PoolConfig,
+    output: tuple[int, int] | None,
+    started: Callable[[Supervisor], object],
+    failed: Callable[[str], object] = str,
+) -> int:
     """Run a pool as `run_pool` describes, and call `started` with its supervisor, again and again, after its start."""
     inherited = PoolCode.inherited()
     environment = dict(os.environ)
@@ -113,6 +143,7 @@ def run_and_tell(config: PoolConfig, output: tuple[int, int] | None, started: Ca
     error = run.serve(is_mpi_optional)
     if error:
         log.error("the pool is exiting: %s", error)
+        failed(error)
     elif run.reloader is not None and run.reloader.code is not None:
         # Restore the default handlers, so that a stop signal is not lost during the restart.
         for number in (signal.SIGTERM, signal.SIGINT):
@@ -233,6 +264,10 @@ def _rest_of(plan: PoolPlan, missing: NoMpi, is_mpi_optional: bool) -> PoolPlan:
     return rest
 
 
+def _name_tasks(config: PoolConfig) -> str:
+    return " ".join(filter(None, (config.tasks, *config.allow, "commands" if config.allow_commands else "")))
+
+
 def first_state(plan: PoolPlan) -> PoolState:
     pid, config = os.getpid(), plan.config
     return PoolState(
@@ -242,7 +277,7 @@ def first_state(plan: PoolPlan) -> PoolState:
         queues=list(plan.tasks),
         ranks=config.ranks,
         ranks_min=plan.widest,
-        tasks=" ".join(filter(None, (config.tasks, *config.allow, "commands" if config.allow_commands else ""))),
+        tasks=_name_tasks(config),
         endpoint=" ".join(config.endpoints),
         phase="starting",
         started_ms=time.time_ns() // 1_000_000,

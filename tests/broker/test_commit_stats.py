@@ -3,6 +3,7 @@
 import logging
 
 import pytest
+from kit.world import Client, World
 
 from penstock.broker.node.turn_context import Counters
 from penstock.broker.state.job_figures import BOUNDS_S
@@ -49,3 +50,15 @@ def test_the_log_warns_of_a_slow_disk_once_a_minute(
         "slow disk: a commit took 500 ms, and all clients waited for it; 1 so far took longer than 250 ms",
         "slow disk: a commit took 750 ms, and all clients waited for it; 3 so far took longer than 250 ms",
     ]
+
+
+def test_the_status_shows_a_slow_disk_for_a_minute(monkeypatch: pytest.MonkeyPatch) -> None:
+    world, txn = World(), Transaction(monkeypatch)
+    client, stats, txn.ms = Client(world, "user"), CommitStats(world.node.counters), 700.0
+    now_ms = client.do("status").ok["now_ms"]
+    monkeypatch.setattr(commit_stats.time, "time", lambda: now_ms / 1000)
+    for expected in None, None, 700:
+        stats.commit(txn)
+        assert client.do("status").ok.get("slow_disk_ms") == expected
+    world.advance(61_000)
+    assert "slow_disk_ms" not in Client(world, "later").do("status").ok

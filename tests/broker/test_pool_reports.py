@@ -6,6 +6,7 @@ from typing import Any
 
 from kit.world import Client, Reply, World
 
+from penstock.broker.node.pool_failures import KEPT_MAX, KEPT_MS
 from penstock.broker.node.pool_reports import HEARD_MS, LISTED_MAX
 from penstock.client.types.info import WorkerInfo
 from penstock.protocol.headers import TASK
@@ -97,3 +98,30 @@ def test_a_pool_that_has_filled_a_call_from_one_queue_still_serves_its_other_que
     report(pool, "jobs", runs=[("jobs", "fit")])
     assert pool.do("pull", queue="batches", tasks=["fit"], messages=1, wait_ms=0).ok["lease"]
     assert [each["code"] for each in user.do("job_explain", queue="jobs", offset=0).ok["reasons"]] == ["next"]
+
+
+def fail(client: Client, times: int, host: str = "a") -> list[str]:
+    """Report failures of a pool, and return the hosts whose pools keep failing."""
+    for _ in range(times):
+        assert client.do("pool_failure", host=host, tasks="tasks", started_ms=5, why="no numpy").ok == {}
+    return [it["host"] for it in client.do("status").ok.get("failing_pools", ())]
+
+
+def test_a_pool_keeps_failing_from_its_third_failure_until_its_successor_is_ready() -> None:
+    client = Client(World(), "pool")
+    assert (fail(client, 2), fail(client, 1)) == ([], ["a"])
+    for other in {"host": "b"}, {"tasks": "other"}, {"phase": "starting"}, {"started_ms": 4}:
+        assert report(client, "jobs", **{"started_ms": 6} | other).ok == {}
+        assert fail(client, 0) == ["a"]
+    report(client, "jobs", started_ms=6)
+    assert fail(client, 2) == []
+
+
+def test_failures_of_pools_are_bounded_and_expire() -> None:
+    client = Client(world := World(), "pool")
+    for host in range(KEPT_MAX):
+        fail(client, 3, str(host))
+    assert len(fail(client, 3)) == KEPT_MAX
+    for _ in range(KEPT_MS // 1_000):
+        world.advance(1_000)
+    assert fail(Client(world, "later"), 1) == []

@@ -1,0 +1,40 @@
+"""Remembers which pools have exited with an error. Like the pools' reports, this is not replicated."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from ...common.errors import PermissionDenied
+from ...protocol.access import PULL
+from ..state.access import Caller
+
+KEPT_MS: Final = 300_000  # This covers the pause before a restart, and a slow import.
+KEPT_MAX: Final = 100
+REPEATED: Final = 3
+
+
+class PoolFailures:
+    """The time, count and arguments of the last failure for each user, host and task module, oldest first."""
+
+    def __init__(self) -> None:
+        self._last: dict[tuple[str | None, str, str], tuple[int, int, Mapping[str, Any]]] = {}
+
+    def add(self, args: Mapping[str, Any], caller: Caller | None, now_ms: int) -> None:
+        # A pool that cannot import its tasks does not know its queues, so the right to pull from any queue is enough.
+        if caller and not any(PULL in caller.on(it.pattern) for it in (*caller.grants, *(caller.scope or ()))):
+            raise PermissionDenied(f"{caller.name} may not pull from any queue", "a pool needs the right to pull")
+        key = caller.user_name if caller else None, args["host"], args["tasks"]
+        at_ms, count, _ = self._last.pop(key, (now_ms, 0, args))
+        self._last[key] = now_ms, count + 1 if now_ms - at_ms < KEPT_MS else 1, args
+        if len(self._last) > KEPT_MAX:
+            del self._last[next(iter(self._last))]
+
+    def forget_if_ready(self, report: Mapping[str, Any]) -> None:
+        """Forget the failures of a pool that works again. An older pool may run older code, so it does not count."""
+        last = self._last.get(key := (report["user"], report["host"], report["tasks"]))
+        if last and report["phase"] == "ready" and report["started_ms"] >= last[2]["started_ms"]:
+            del self._last[key]
+
+    def list_repeated(self, now_ms: int) -> list[Mapping[str, Any]]:
+        return [args for at_ms, count, args in self._last.values() if count >= REPEATED and now_ms - at_ms < KEPT_MS]
