@@ -27,7 +27,7 @@ from .memory_disk import MemoryDisk
 NEVER_MS = 100 * 365 * 86_400_000
 TURNS_MAX = 10_000  # The most rounds of the nodes' main loops that `settle` runs without moving the clock.
 # The clock jumps when nothing is due for longer than JUMP_MS. But a node mistakes a jump for a pause of its process,
-# and then ends no lease or timer for a second. So a jump stops LANDING_MS before the next due time, and the clock moves
+# and then ends no lease or timer for a while. So a jump stops LANDING_MS before the next due time, and the clock moves
 # in normal steps from there.
 JUMP_MS = 10_000
 LANDING_MS = 4_000

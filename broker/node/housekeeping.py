@@ -64,7 +64,8 @@ POOL_SILENT_MS = 15_000  # A pool reports every 2 s, and counts as lost after th
 TIMERS_MAX = 10_000  # When the heap of timers grows beyond this many entries, obsolete timers are removed.
 PAUSE_MS = 3_000  # A gap this long between two loop iterations means that the process was suspended or its disk hung.
 # After the process has stalled, it reads client requests for this long before it expires any lease or session.
-GRACE_MS = 1_000
+# Clients pause for up to 2 s before they reconnect. The value must be below PAUSE_MS, since the node may sleep so long.
+GRACE_MS = 2_500
 
 
 FAILED_MS = 60_000  # The delay before proposing a command again after it failed because of a bug.

@@ -470,7 +470,8 @@ class Node:
 
     def forget_connections(self, routes: Sequence[bytes], now_ms: int) -> None:
         """Forget connections that have closed and have no unread requests left."""
-        self.requests.forget_connections(routes, now_ms + self._log_time.ahead_ms)
+        since_ms = self._slow_commits.find_end_of_search(now_ms)
+        self.requests.forget_connections(routes, since_ms + self._log_time.ahead_ms)
 
     def wait_ms(self, now_ms: int) -> int:
         """Return how long the node can sleep if nothing is received."""

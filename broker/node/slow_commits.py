@@ -1,6 +1,8 @@
-"""Tells clients that the primary is alive while large entries are still on their way to the replicas (decision 64).
+"""Keeps a primary's own delays from harming its clients.
 
-All replies wait for the commit, even those to pings. Clients would otherwise reconnect, and send their data again.
+All replies wait for the commit, even the replies to pings. While large entries are on their way to the replicas, the
+primary tells its clients that it is alive, or they would send their data again (decision 64). After any other delay,
+they leave to look for another primary, and must not be taken for dead (decision 68).
 """
 
 from __future__ import annotations
@@ -14,6 +16,8 @@ from ...protocol import wire
 from .outbox import Message
 
 NOTICE_MS: Final = 400  # A client of a cluster pings a node after 750 ms of silence.
+LATE_MS: Final = 750  # A client leaves after 1.5 s of silence, and its reply may wait for two commits.
+SEARCH_MS: Final = 12_000  # It may then spend 5 s on each of two other nodes, and pause for 2 s, before it returns.
 
 
 class SlowCommits:
@@ -22,12 +26,27 @@ class SlowCommits:
     def __init__(self, raft: Raft) -> None:
         self._raft = raft
         self._index = self._since_ms = self._due_ms = 0
+        self._late_ms = 0  # From this time on, the current commit or iteration of the loop is late.
+        self._search_ms = 0
+
+    def find_end_of_search(self, now_ms: int) -> int:
+        """Return until when clients may be looking for another primary, which is now unless this one has been late."""
+        self._note_delay(now_ms)
+        return max(now_ms, self._search_ms)
+
+    def _note_delay(self, now_ms: int) -> None:
+        raft = self._raft
+        if now_ms >= self._late_ms and raft.is_primary and raft.peers and self._index >= raft.term_start:
+            self._search_ms = now_ms + SEARCH_MS
 
     def make_notices(self, listeners: Collection[bytes], now_ms: int) -> list[Message]:
         """Return the notices that are due for these connections."""
+        self._note_delay(now_ms)
         log = self._raft.log
         if not self._raft.is_primary or not log.commit < self._index <= log.last:
             self._index, self._since_ms, self._due_ms = log.last, now_ms, now_ms + NOTICE_MS
+            # With nothing to commit, the node may sleep until its next heartbeat.
+            self._late_ms = now_ms + LATE_MS + (0 if log.commit < log.last else self._raft.timing.heartbeat_ms)
         if now_ms < self._due_ms:
             return []
         self._due_ms = now_ms + NOTICE_MS

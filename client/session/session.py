@@ -111,6 +111,8 @@ class Session:
         self._node_selection = NodeSelection(endpoints, random)
         self._hello = dict(hello)
         self._retry_for_ms = retry_for_ms
+        # The first request that a node has refused because it had forgotten the connection, and that connection.
+        self._forgotten: tuple[Request, int] | None = None
         self._window = Window()
         self._transfers = Transfers()
         self._asks_progress = True  # False for a node before 0.7.0, which refuses a hello that asks for notices.
@@ -354,6 +356,7 @@ class Session:
             self._asks_progress = False
             self._send_hello(now_ms)
         elif status == "ok":
+            self._forgotten = None
             self._begin(body, now_ms)
         else:
             error = from_body(status, body)
@@ -468,7 +471,11 @@ class Session:
         self._send_waiting(now_ms)
 
     def _refused(self, request: Request, error: PenstockError, now_ms: int) -> None:
-        if error.code == "SessionExpired" or error.hint == wire.HELLO_FIRST:
+        if error.hint == wire.HELLO_FIRST and self.id is not None:
+            # A node that is elected again has forgotten its connections, but not their sessions. So try to resume.
+            self._forgotten = request, self.link
+            self._drop(now_ms)
+        elif error.code == "SessionExpired" or error.hint == wire.HELLO_FIRST:
             # When the broker ends a session, it also forgets the session's connection, so reconnect.
             self._expire(request)
             self._drop(now_ms)
@@ -519,7 +526,7 @@ class Session:
             "the session ended before the answer came: the request may or may not have been carried out",
             "check whether it was done before you repeat it",
         )
-        for request in self._window.expire(refused, self.link):
+        for request in self._window.expire(*(self._forgotten or (refused, self.link))):
             self._finish(request, gone)
         for request in self._window.unanswered():
             if type(request) is KeptRequest:

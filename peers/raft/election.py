@@ -19,6 +19,8 @@ from . import primary, quorum
 from .messages import RequestVote, RequestVoteResponse
 from .state import RaftState, Role
 
+DOUBLINGS_MAX = 3  # A candidate waits at most two to six election timeouts for votes.
+
 
 def can_campaign(raft: RaftState) -> bool:
     """Return whether this node may stand for election.
@@ -61,7 +63,10 @@ def _request_votes(raft: RaftState, term: int, pre: bool, transfer: bool, now_ms
     raft.votes = {raft.node: True}
     raft.votes_asked_ms = now_ms
     # After a split vote, retry sooner than the usual timeout, because there is no primary in the meantime.
-    raft.election_due_ms = now_ms + raft.timing.election_ms // 4 + raft.random.randrange(raft.timing.election_ms // 2)
+    wait_ms = raft.timing.election_ms // 4 + raft.random.randrange(raft.timing.election_ms // 2)
+    # Real votes wait for disks, which may be slow. So each term that has left no entry in the log doubles the wait.
+    failed_terms = 0 if pre else max(0, term - raft.log.last_term - 1)
+    raft.election_due_ms = now_ms + (wait_ms << min(failed_terms, DOUBLINGS_MAX))
     question = RequestVote(term, raft.node, raft.log.last, raft.log.last_term, pre, transfer)
     for voter in raft.members.voters:
         if voter != raft.node:

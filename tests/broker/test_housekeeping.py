@@ -101,7 +101,7 @@ def test_a_node_that_was_stopped_ends_leases_that_were_not_renewed() -> None:
     lease = ana.pull("jobs", lease_ms=5_000).ok["lease"]
     world.now_ms += 30_000
     world.turn()
-    world.advance(2_000)
+    world.advance(3_000)
     assert ana.do("ack", lease=lease, ranges=[[0, 1]]).status == "LeaseLost"
 
 

@@ -403,6 +403,19 @@ def test_what_was_under_way_when_the_session_ended_fails_if_it_is_counted(script
     assert not read.done
 
 
+@pytest.mark.parametrize("has_ended", [False, True])
+def test_a_request_on_a_forgotten_connection_is_sent_again(script: Script, has_ended) -> None:
+    append, session = script.ask("append"), script.session.id
+    script.answer(1, ProtocolError("'append' before hello", wire.HELLO_FIRST))
+    script.link_up()
+    assert wire.parse_request(script.session.sends[-1]).args["session"] == session
+    if has_ended:
+        script.answer(0, SessionExpired("gone"))
+    script.greet("s2" if has_ended else session)
+    assert script.sent()[-1] == ("append", 1)
+    assert (append.done, script.session.epoch) == (False, 1 + has_ended)
+
+
 def test_a_session_that_a_restore_has_set_back_is_replaced(script: Script) -> None:
     append = script.ask("append")
     script.answer(1, ProtocolError("sequence 9 leaves a gap", GAP))

@@ -334,8 +334,6 @@ def test_a_full_replica_holds_the_others_up_for_a_limited_time_and_catches_up_on
 @pytest.mark.parametrize("role", ["single", pytest.param("replica", marks=pytest.mark.long)])
 def test_a_fragmented_file_refuses_a_large_message_until_it_is_compacted(disk: Path, role: str) -> None:
     cluster = PrivateCluster(3 if role == "replica" else 1)
-    for node in cluster.nodes.values():  # On a busy machine, the large message delays heartbeats by over a second.
-        node._settings = node._settings.replace("[cluster]\n", '[cluster]\nelection_timeout = "5s"\n')
     with cluster, penstock.connect(cluster.endpoints) as client:
         number = follower(cluster) if role == "replica" else 1
         daemon, large = cluster.nodes[number], bytes(28 << 20)

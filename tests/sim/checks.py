@@ -23,7 +23,6 @@ from penstock.peers.transport.messages import SnapshotChunk
 from .bodies import lost_bodies
 
 FETCH_WINDOW_MS, FETCHES_MAX = 300, 8
-SILENCE_MS = 2100  # two election time-outs, and a little
 DIGEST_EVERY = 16  # entries
 
 
@@ -97,18 +96,19 @@ class Checks:
         """A primary that has received no majority for two election time-outs has stepped down (rule 5)."""
         if host.primary_term != raft.term or host.members != raft.members:
             host.members, host.members_ms = raft.members, host.now_ms
-        if host.primary_term != raft.term or host.now_ms - max(host.primary_since_ms, host.members_ms) <= SILENCE_MS:
+        silence_ms = 2 * raft.timing.election_ms + 100
+        if host.primary_term != raft.term or host.now_ms - max(host.primary_since_ms, host.members_ms) <= silence_ms:
             return
         voters = raft.members.voters
         received = [
             v
             for v in voters
-            if v == host.node or v not in host.received or host.now_ms - host.received[v] <= SILENCE_MS
+            if v == host.node or v not in host.received or host.now_ms - host.received[v] <= silence_ms
         ]
         if len(received) < quorum.size(voters):
             raise Broken(
                 "primary without a quorum",
-                f"node {host.node} received only {received} of {voters} in {SILENCE_MS} ms (rule 5)",
+                f"node {host.node} received only {received} of {voters} in {silence_ms} ms (rule 5)",
             )
 
     def _one_change(self, host: Any, turn: Turn) -> None:

@@ -28,6 +28,8 @@ class Host:
         self.alarm = 0  # counts alarms: an older one that rings is void
         self.alarm_ms = -1
         self.slow_ms = 0  # a write takes up to so long
+        self.flush_ms = 0  # Each flush takes exactly this long.
+        self.stalled_until_ms = 0  # No flush ends before this time.
         self.channels: dict[bytes, Channel] = {}
         self.probed, self.probes = (0, 0), 0  # life and term in which it was probed, how often
         self.term = self.commit = self.applied = 0  # of this life, for the checks

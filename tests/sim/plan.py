@@ -19,7 +19,7 @@ from penstock.broker.storage import damaged_entries
 from penstock.broker.tables import changes, table
 from penstock.peers.raft import core
 
-from . import slow_links
+from . import slow_disks, slow_links
 from .checks import Broken
 from .consumers import Sender
 from .disk import File
@@ -40,6 +40,7 @@ DRAIN_MS = 60_000  # then everything that anybody published is done: leases and 
 CALM_MS = 3_000
 POLL_MS = 100
 PLAYED = (1, 1, 2)  # of the features, in each seed
+ELECTIONS_MS = (1_000, 1_000, 10_000)  # on slow disks, by seed
 SIZES = (3, 5, 3, 3, 3, 5, 1)  # voters at the start, by seed
 
 
@@ -61,14 +62,17 @@ class Outcome(NamedTuple):
 
 def run(seed: int, feature: str = "") -> Outcome:
     """Play one seed through. `feature`: play this one, and not those that the seed draws."""
-    world = World(seed, SIZES[seed % len(SIZES)])
+    size = SIZES[seed % len(SIZES)]
+    world = playing = World(seed, size)
     recovery_ms, fault, check, story = 0, None, "", ""
-    with _tight(world):
-        try:
+    try:
+        with _tight(world):
             recovery_ms = _play(world, feature)
-        except Exception as problem:
-            fault, story = f"{type(problem).__name__}: {problem}", world.story()
-            check = problem.check if isinstance(problem, Broken) else type(problem).__name__
+        slow_disks.check_stalls(playing := slow_disks.make_world(seed, size, ELECTIONS_MS[seed % len(ELECTIONS_MS)]))
+        slow_disks.check_election(playing)
+    except Exception as problem:
+        fault, story = f"{type(problem).__name__}: {problem}", playing.story()
+        check = problem.check if isinstance(problem, Broken) else type(problem).__name__
     checks = world.checks
     world.tally.count(THINNING, "seeds", checks.thinned > 0)
     terms = max(checks.primaries, default=0)

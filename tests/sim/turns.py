@@ -72,11 +72,16 @@ class Turns:
         if self._crashes(host, "while it wrote"):
             self._tear(host, turn)
             return
+        flushes = 2 if turn.writes.hard or turn.writes.checkpoint else bool(turn.writes.entries)  # LMDB needs two.
+        flushed_ms = max(self.world.now_ms + flushes * host.flush_ms, host.stalled_until_ms)
         if host.slow_ms:
             host.writing = True
             self.world.at(
                 self.world.now_ms + 1 + self.world.random.randrange(host.slow_ms), self._written, host, host.life, turn
             )
+        elif flushes and flushed_ms > self.world.now_ms:
+            host.writing = True
+            self.world.at(flushed_ms, self._written, host, host.life, turn)
         else:
             self._written(host, host.life, turn)
 

@@ -58,7 +58,7 @@ class World(Timeline):
         self.transfer_arrival_ms = 0  # This is when the last request to take over the primary's role arrives.
         self.crash_chance = 0.0  # at each boundary of a turn
         self.tear_chance = 0.0  # that a crash in a write leaves a part of it
-        self.restart_ms = 1000
+        self.restart_ms = self.election_ms = 1000
         self.notices_crashes = True
         self.elected: Callable[[Host], None] = lambda host: None
         self.voted: Callable[[Host], None] = lambda host: None
@@ -93,7 +93,7 @@ class World(Timeline):
         host.term, host.primary_term, host.was_primary, host.lease_term, host.digested = disk.hard.term, 0, 0, 0, -1
         host.fetches, host.told_applied = {}, 0
         host.offset_ms += self.random.choice((0, 0, -500, 700))  # nobody kept the clock while it was away
-        timing = Timing(1000, 100)
+        timing = Timing(self.election_ms, 100)
         try:
             machine = Machine(host.config, disk, timing, self.random, self.now_ms + host.offset_ms)
         except (CorruptEntry, CorruptRow) as fault:
