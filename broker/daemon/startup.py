@@ -113,6 +113,7 @@ def join(
         settings.frame_max, entry_cache, keys,
     )  # fmt: skip
     closing.callback(transport.close)
+    transport.refusals.hosts_add_themselves = cluster.is_generated
     # If an initial member has an empty disk, either the cluster is new or the disk was lost. Only the other nodes can
     # tell.
     is_empty = saved.hard == HardState(0, 0) and not node.raft.log.last

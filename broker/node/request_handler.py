@@ -402,7 +402,9 @@ class RequestHandler:
             user = None if caller is None else caller.user_name
             self.pools.add(session.id, {**args, "user": user, **self._token_of(route)}, context.now_ms)
             self._note_pool(session, args)
-            context.reply(route, sequence, {})
+            host, name = args["host"][:OWNER_MAX], args["name"][:OWNER_MAX]
+            drained = [queue for queue in args["queues"] if context.state.pools.has_drain(queue, host, name)]
+            context.reply(route, sequence, {"drained": drained} if drained else {})
         elif op == "pool_failure":
             self.pools.failures.add(args, caller, context.now_ms)
             context.reply(route, sequence, {})

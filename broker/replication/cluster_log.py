@@ -136,11 +136,9 @@ class ClusterLog:
         self._reached = {node: it for node, it in self._reached.items() if node in members.everyone}
         learners = f", learners {_list(members.learners)}" if members.learners else ""
         logger.info("the members are now: voters %s%s", _list(members.voters), learners)
-        if raft.node in before.everyone and raft.node not in members.everyone:
-            if self._joins:
-                self._log_not_added()
-            else:
-                logger.warning("node %d was removed from the cluster: stop it, and never use its id again", raft.node)
+        # A joining node also receives the lists of members from before it was added.
+        if raft.node in before.everyone and raft.node not in members.everyone and not self._joins:
+            logger.warning("node %d was removed from the cluster: stop it, and never use its id again", raft.node)
         self._joins = self._joins and raft.node not in members.everyone
 
     def _log_not_added(self) -> None:

@@ -60,7 +60,11 @@ class PoolHistory:
 
     def is_drained(self, period: Period, queue: str) -> bool:
         """Return whether a pool must get no jobs of this queue."""
-        return not self.drains.isdisjoint([(queue, period.host, ""), (queue, period.host, period.name)])
+        return self.has_drain(queue, period.host, period.name)
+
+    def has_drain(self, queue: str, host: str, name: str) -> bool:
+        """Return whether a drain applies to a pool with this host and name, even if its period has not started."""
+        return not self.drains.isdisjoint([(queue, host, ""), (queue, host, name)])
 
     def begin(self, index: int, period: Period) -> None:
         self.periods.put((index,), period)

@@ -7,6 +7,7 @@ import pwd
 import re
 import socket
 import subprocess
+import time
 import zlib
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
@@ -24,6 +25,8 @@ from .processes import PENSTOCK
 # Other variables may hold secrets. The last two say where the logins and the states of the pools are.
 VARIABLES: Final = ("PATH", "PYTHONPATH", "LD_LIBRARY_PATH", "XDG_CONFIG_HOME", "PENSTOCK_STATE_DIR")
 LEFT_OUT: Final = ("host", "join", "systemd", "parent_pid", "requires")
+WATCH_S: Final = 8.0  # How long a new service has to stay up.
+POLL_S: Final = 0.25  # This is far below RestartSec, during which a service that has exited is not active.
 # The unit has no sandbox, which would break --allow and GPUs. Its type is not `notify`, because the second host of a
 # cluster is not ready before the third. It has no ExecReload, because SIGHUP stops `up`.
 UNIT: Final = """\
@@ -31,7 +34,7 @@ UNIT: Final = """\
 Description=Penstock
 # Other hosts may share this home directory.
 ConditionHost={host}
-{assertions}
+# Keep trying, because the disk with the data may be mounted late.
 StartLimitIntervalSec=0
 
 [Service]
@@ -70,7 +73,7 @@ def enable_lingering() -> None:
 
 
 def install(data: Path, config: str | None, required: Sequence[Path]) -> None:
-    """Write, enable and start the unit. It refuses to start if one of the paths in `required` is missing."""
+    """Write, enable, start and watch the unit. It refuses to start while a path in `required` is missing."""
     context, name = click.get_current_context(), name_unit(data)
     paths = {"data": str(data.absolute()), "config": config and os.path.abspath(config)}
     command = [*PENSTOCK, str(context.command.name), *_format_options(context, paths)]
@@ -78,7 +81,6 @@ def install(data: Path, config: str | None, required: Sequence[Path]) -> None:
     variables = (f"{each}={os.environ[each]}" for each in VARIABLES if os.environ.get(each))
     text = UNIT.format(
         host=socket.gethostname(),
-        assertions="\n".join(f"AssertPathExists={_escape(str(path.absolute()))}" for path in required),
         directory=_escape(os.getcwd()),
         environment="\n".join(f"Environment={_quote(each)}" for each in variables),
         command=" ".join([_quote(command[0]), *(_quote(word).replace("$", "$$") for word in command[1:])]),
@@ -88,14 +90,31 @@ def install(data: Path, config: str | None, required: Sequence[Path]) -> None:
     write_durably(file, os.fsencode(text))
     for words in ("daemon-reload",), ("enable", str(file)), ("restart", name):
         _systemctl(*words)
+    # Without a persistent journal, the log is in the system's file, which `journalctl --user` does not open.
+    log = f"journalctl --user-unit {name}"
+    log_as_root = f"sudo journalctl _SYSTEMD_USER_UNIT={name}"
+    if not _stays_up(name):
+        hint = f"read its log with `{log}`, or if that shows nothing, with `{log_as_root}`"
+        raise Refused(f"the service {name} has exited. It stays installed, and systemd keeps restarting it", hint)
     output.note(
         f"The service has been started, and starts again after a reboot. Of your environment variables, it has only "
         f"{', '.join(each for each in VARIABLES if os.environ.get(each))}.\n"
-        f"    its log:        journalctl --user -u {name}\n"
+        f"    its log:        {log}\n"
+        f"    or else:        {log_as_root}\n"
         f"    more variables: systemctl --user edit {name}\n"
         f"    uninstall:      systemctl --user disable --now {name}"
     )
     output.one({"unit": str(file)}, context.obj.json)
+
+
+def _stays_up(name: str) -> bool:
+    """Return whether a service keeps running for WATCH_S. It need not be ready, since it may wait for other hosts."""
+    deadline_s = time.monotonic() + WATCH_S
+    while time.monotonic() < deadline_s:
+        time.sleep(POLL_S)
+        if _run("systemctl", "--user", "is-active", name).returncode:
+            return False
+    return True
 
 
 def _format_options(context: click.Context, paths: Mapping[str, str | None]) -> Iterator[str]:

@@ -405,8 +405,8 @@ def explain(queue: str, offset: int) -> Steps[list[Reason]]:
 # -- pools -------------------------------------------------------------------------------------------------------------
 
 
-def report_pool(info: PoolInfo, revision: int, offer: Mapping[str, Any] | None = None) -> Steps[None]:
-    """Send a pool's status to the broker, in the format of the protocol revision `revision`.
+def report_pool(info: PoolInfo, revision: int, offer: Mapping[str, Any] | None = None) -> Steps[list[str]]:
+    """Send a pool's status in the format of the protocol revision `revision`, and return its drained queues.
 
     `offer` has the optional request arguments `runs` and `path`, which say what the pool can run.
     """
@@ -416,9 +416,10 @@ def report_pool(info: PoolInfo, revision: int, offer: Mapping[str, Any] | None =
     if revision < HOSTS_REVISION:
         del args["hosts"]
     try:
-        yield Request("pool_report", {**args, **(offer or {}), "code": info.code})
+        answer = yield Request("pool_report", {**args, **(offer or {}), "code": info.code})
     except InvalidArgument:  # a broker older than 0.4.0 refuses the extra arguments
-        yield Request("pool_report", args)
+        answer = yield Request("pool_report", args)
+    return list(answer.body.get("drained", ()))
 
 
 def drain_pools(op: str, pool: str, revision: int) -> Steps[dict[str, Any]]:

@@ -241,6 +241,7 @@ class _Run:
             plan, source, first_state(plan), write, self._tracing, self._ending, self._output, keeps_prints
         )
         supervisor.free_elsewhere = reporter.free_elsewhere
+        supervisor.drained = lambda: reporter.drained
         supervisor.beat = self._state_file.beat
         supervisor.stop_on_signals()
         signal.signal(signal.SIGUSR1, scale)

@@ -45,6 +45,7 @@ class PoolReporter:
         self.state = state
         self.runs = runs
         self.defaults = defaults
+        self.drained: list[str] | None = None  # The drained queues, or None until the first report has been tried.
         self._code = code
         self._client = client
         self._meter = UsageMeter()
@@ -73,13 +74,15 @@ class PoolReporter:
                 offer: dict[str, object] = {"runs": self.runs[:WANTED_MAX], "path": path if is_plain else ""}
                 if self._client._connection.session.revision >= PROTOCOLS[RESULTS_PROTOCOL].revision:
                     offer |= {"defaults": self.defaults, "blocks": True}
-                self._client._run(operations.report_pool(info, self._client._connection.session.revision, offer))
+                report = operations.report_pool(info, self._client._connection.session.revision, offer)
+                self.drained = self._client._run(report)
                 pools, self._wants_others = (
                     self._client._run(operations.pool_offers()) if self._wants_others else [],
                     False,
                 )
                 self._others = [it for it in pools if (it.info.host, it.info.pid) != (info.host, info.pid)]
             except PenstockError as error:
+                self.drained = self.drained or []
                 if not self._stopping.is_set() and not error.retryable:
                     log.warning("`pool list` does not show this pool (%s: %s)", error.code, error)
                     return

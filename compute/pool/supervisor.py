@@ -140,6 +140,8 @@ class Supervisor:
         # Called about once a second to show that the pool is alive. Its argument says whether the broker is reachable.
         self.beat: Callable[[bool], None] = lambda is_connected: None
         self.free_elsewhere: Callable[[str, str], int] = lambda queue, task: 0  # See `PoolReporter.free_elsewhere`.
+        self.drained: Callable[[], list[str] | None] = list  # See `PoolReporter.drained`.
+        self._logged_drained: list[str] | None = None  # The drained queues that were last logged.
         self.interrupted = 0  # The number of jobs that were still running when the pool had to stop.
         self.has_idled = False  # Whether the pool has stopped because it got no jobs.
         self._is_retiring = False
@@ -305,6 +307,7 @@ class Supervisor:
             self._check_s = time.monotonic() + CHECK_S
             self._outage_log.look(self._source.outage, time.monotonic())
             self.beat(not self._source.outage)
+            self._log_readiness()
             self._dispatcher.hand_over(self.free_elsewhere)
             self._workers.end_unused(self._scheduler.is_free)
             if self._worlds is not None:
@@ -400,8 +403,20 @@ class Supervisor:
         if self._workers.ready and (self._worlds is None or self._worlds.ready):
             self._dispatcher.begin(self._workers)
             self._set_phase("ready")
+            self._logged_drained = None
+            self._log_readiness()
+
+    def _log_readiness(self) -> None:
+        """Log which queues the pool serves and which are drained, once that is known and whenever it changes."""
+        drained = self.drained()
+        if not self.is_ready or drained is None or drained == self._logged_drained:
+            return
+        self._logged_drained = drained
+        if drained:
+            log.info("drained: it gets no jobs of %s until you run `penstock pool resume`", ", ".join(drained))
+        if served := [queue for queue in self._plan.tasks if queue not in drained]:
             ranks = "1 rank is" if self.ranks == 1 else f"{self.ranks} ranks are"
-            log.info("%s ready for %s", ranks, ", ".join(self._plan.tasks))
+            log.info("%s ready for %s", ranks, ", ".join(served))
 
     def _wake(self) -> None:
         # Errors are harmless: a full socket wakes the loop anyway, and a closed socket means that the pool has exited.

@@ -33,6 +33,7 @@ REMEDIES = {
     Objection.STRANGER: "if node {me} is new, set join = true in [cluster] and run `penstock cluster add {me}`",
     Objection.OTHER_LIST: "give all nodes the same list, and start them again",
 }
+JOINING = "this is normal while a host joins; if it lasts, check that `penstock cluster status` lists both nodes"
 
 logger = logging.getLogger("penstock.transport")
 
@@ -42,6 +43,8 @@ class Refusals:
 
     def __init__(self, node: int, has_keys: bool) -> None:
         self.reasons: dict[int, str] = {}  # The reason why there is no connection, by node.
+        # Whether hosts add themselves with --join. They may then connect to a node before it has learned of them.
+        self.hosts_add_themselves = False
         self._node = node
         self._has_keys = has_keys
         # For each node, the number of consecutive handshakes that closed without a reason, and the time of the first.
@@ -84,6 +87,8 @@ class Refusals:
         else:
             reason = f"it does not list the key of node {self._node}"
             remedy = "if this node is new, run `penstock cluster add`; otherwise correct its public_key there"
+            if self.hosts_add_themselves:
+                remedy = JOINING
         self.reasons[node] = reason
         self._log(f"no connection to node {node} at {endpoint}: {reason}; {remedy}")
 
@@ -93,13 +98,18 @@ class Refusals:
             self.reasons.pop(node, None)
             return
         self.reasons[node] = reason = objection.value.format(me=self._node)
-        self._log(f"node {node} refuses node {self._node}: {reason}; {REMEDIES[objection].format(me=self._node)}")
+        remedy = REMEDIES[objection].format(me=self._node)
+        if objection is Objection.STRANGER and self.hosts_add_themselves:
+            remedy = JOINING
+        self._log(f"node {node} refuses node {self._node}: {reason}; {remedy}")
 
     def key_refused(self, address: str, key: str, nodes: list[int], is_removed: bool) -> None:
         """Log that this node refused a connection. `nodes` are the likely senders, judging by the key or address."""
         who = f"node {nodes[0]}" if len(nodes) == 1 else "a node"
         if is_removed:
             why = f"{who} was removed from the cluster: stop it"
+        elif self.hosts_add_themselves:
+            why = f"no node with this key is listed here: {JOINING}"
         else:
             why = (
                 "no node with this key is listed here: if it is new, run `penstock cluster add`; otherwise correct its "

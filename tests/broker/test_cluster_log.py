@@ -166,7 +166,7 @@ def test_a_joining_node_is_not_taken_for_a_removed_one(caplog: pytest.LogCapture
     log.at(0, OTHERS)
     log.raft.member_history.append((7, Members((2, 3))))
     log.raft.log.commit = 9
-    assert log.at(10, OTHERS) == ["the members are now: voters 2, 3", NOT_ADDED]
+    assert log.at(10, OTHERS) == ["the members are now: voters 2, 3"]
     log.raft.member_history.append((8, Members((2, 3), (1,))))
     assert log.at(20, OTHERS) == ["the members are now: voters 2, 3, learners 1"]
     log.raft.member_history.append((9, Members((2, 3))))

@@ -1,12 +1,15 @@
-"""`--systemd` installs `up` or `serve` as a user service."""
+"""`--systemd` installs `up` or `serve` as a user service, and such a host gets new code as the manual says."""
 
 import os
+import re
 import shutil
+import socket
 import subprocess
+from pathlib import Path
 
 import pytest
 from kit.services import read_command, write_stand_ins
-from kit.waiting import wait_for_log
+from kit.waiting import wait_for_log, wait_until
 
 from penstock.cli.local.processes import PENSTOCK, stop
 
@@ -39,7 +42,7 @@ def test_the_unit_is_valid_and_its_command_runs_only_with_its_data(install, tmp_
     (unit,) = tmp_path.glob(".config/systemd/user/*.service")
     calls = (tmp_path / "bin/calls").read_text()
     assert all(words in calls for words in ("loginctl enable-linger", f"--user enable {unit}", f"restart {unit.name}"))
-    assert not any(word in unit.read_text() for word in ("very secret", "--systemd"))
+    assert not any(word in unit.read_text() for word in ("very secret", "--systemd", "Assert", "ConditionPath"))
     verify = ["systemd-analyze", "--user", "verify", unit]
     checked = subprocess.run(verify, env=install.variables | {"XDG_RUNTIME_DIR": str(tmp_path)}, capture_output=True)
     assert (checked.returncode, checked.stderr) == (0, b"")
@@ -64,3 +67,46 @@ def test_nothing_is_installed_if_the_service_would_end_at_logout(install, tmp_pa
     done = install("serve", "--systemd")
     assert (done.returncode, "sudo loginctl enable-linger" in done.stderr) == (1, True)
     assert not (tmp_path / ".config/systemd").exists()
+
+
+def test_a_service_that_exits_is_reported_and_stays_installed(install, tmp_path):
+    with (tmp_path / "bin/systemctl").open("a") as script:  # The third look finds it waiting for its restart.
+        script.write("""[ "$(grep -c is-active "$(dirname "$0")/calls")" != 3 ] || { echo activating; exit 3; }\n""")
+    done = install("serve", "--systemd")
+    (unit,) = tmp_path.glob(".config/systemd/user/*.service")
+    assert (done.returncode, done.stdout, "has been started" in done.stderr) == (1, "", False)
+    assert f"journalctl --user-unit {unit.name}" in done.stderr
+    assert f"sudo journalctl _SYSTEMD_USER_UNIT={unit.name}" in done.stderr
+    assert "disable" not in (tmp_path / "bin/calls").read_text()
+
+
+def test_the_steps_of_the_manual_deploy_new_code_to_a_host_that_runs_up(install, tmp_path):
+    page = (Path(__file__).parents[2] / "docs/operating/deploying.md").read_text()
+    drain, listing, restart, resume = re.findall(r"^n3\$ penstock (.*)", page, re.MULTILINE)
+
+    def run(line):
+        done = install(*line.replace("n3", socket.gethostname()).split())
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
+    install.variables["PENSTOCK_STATE_DIR"] = str(tmp_path / "state")
+    command = [*PENSTOCK, "up", "--tasks=model", "--ranks=1", "--no-web", "--listen=tcp://127.0.0.1:*"]
+    with (log := tmp_path / "log").open("wb") as file:
+        up = subprocess.Popen(command, cwd=install.project, env=install.variables, stderr=file)
+    try:
+        wait_for_log(log, "ready for model")
+        install.variables["PENSTOCK_ENDPOINT"] = (install.project / "penstock-data/endpoint").read_text().split()[0]
+        hint = install("pool", "restart", "model").stderr
+        assert all(f"penstock pool {line.split()[1]}" in hint for line in (drain, listing, restart, resume))
+        run(drain)
+        wait_for_log(log, "no jobs of model")
+        assert "drained" in run(listing)
+        (install.project / "model.py").write_text(MODEL.replace("7", "42"))
+        run(restart)
+        wait_until(lambda: log.read_text().count("no jobs of model") == 2, "the new pool logs that it is drained")
+        assert log.read_text().count("ready for") == 1
+        run(resume)
+        assert run("job submit model {} --wait") == "42\n"
+        wait_until(lambda: log.read_text().count("ready for") == 2, "the new pool logs that it is ready")
+    finally:
+        stop(up)

@@ -214,3 +214,14 @@ def test_a_founder_changes_its_name_while_it_is_alone_and_never_starts_a_second_
     for host in two, three:
         host.start("penstock serve")
     assert "kept" in one.ok("penstock queue list --timeout 50s")
+
+
+@pytest.mark.long
+def test_hosts_that_join_at_the_same_time_are_not_advised_to_run_cluster_add(site):
+    _, one, two, three, _ = site
+    one.start("penstock serve --host n1")
+    for host in two, three:
+        host.start(JOIN, one.invitation())
+    for host in one, two, three:
+        host.wait_for("three voting nodes")
+        assert "cluster add" not in host.log.read_text()

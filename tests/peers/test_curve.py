@@ -17,7 +17,8 @@ from penstock.common.errors import AlreadyExists, InvalidArgument
 from penstock.common.sockets.curve import KeyPair, make_keys, read_keys
 from penstock.peers.raft.messages import StaleTerm
 from penstock.peers.transport.codec import encode_message
-from penstock.peers.transport.refusals import CLOSED, STARTING_S, Refusals
+from penstock.peers.transport.node_identity import Objection
+from penstock.peers.transport.refusals import AUTH, CLOSED, STARTING_S, Refusals
 
 pytestmark = pytest.mark.slow
 
@@ -303,3 +304,13 @@ def test_a_file_without_a_key_is_refused(tmp_path: Path, content: str) -> None:
 def test_a_missing_key_file_is_refused(tmp_path: Path) -> None:
     with pytest.raises(InvalidArgument, match="cannot read the secret key"):
         read_keys(tmp_path / "none")
+
+
+@pytest.mark.parametrize("hosts_add_themselves", [False, True])
+def test_cluster_add_is_advised_only_where_nodes_are_added_by_hand(caplog, hosts_add_themselves):
+    refusals = Refusals(3, has_keys=True)
+    refusals.hosts_add_themselves = hosts_add_themselves
+    refusals.handshake_failed(2, "tcp://n2:7471", AUTH, 400)
+    refusals.objected(2, Objection.STRANGER)
+    refusals.key_refused("n4", "key", [], is_removed=False)
+    assert ["cluster add" in line for line in caplog.messages] == [not hosts_add_themselves] * 3
