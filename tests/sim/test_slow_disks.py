@@ -21,8 +21,7 @@ def test_rule_43_a_late_primary_waits_for_its_clients(monkeypatch):
     slow_disks.check_stalls(slow_disks.make_world(7, 3, election_ms=10_000))
     monkeypatch.setattr(slow_commits, "SEARCH_MS", 0)
     with pytest.raises(Broken, match="lease lost"):
-        for seed in range(7, 40):
-            slow_disks.check_stalls(slow_disks.make_world(seed, 3, election_ms=10_000))
+        slow_disks.check_stalls(slow_disks.make_world(7, 3, election_ms=10_000))
 
 
 def test_rule_43_an_idle_client_keeps_its_lease_if_its_node_is_elected_again():
