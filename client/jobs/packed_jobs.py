@@ -12,7 +12,7 @@ from ...protocol import values
 from ...protocol.large_values import LARGE_BYTES, Buffer
 from ..large.stubs import split_body
 from ..messages.in_order import PART_MAX, parts
-from ..types.checks import iterable
+from ..types.checks import is_frame, iterable
 from .array_order import warn_of_fortran_order
 from .inputs import Handle, Inputs, contains, with_references
 from .spec import JobSpec
@@ -126,6 +126,13 @@ class PackedJobs:
     def __exit__(self, *error: object) -> None:
         if self._file is not None:
             self._file.close()
+
+
+def prepare_rows(spec: JobSpec, rows: Any) -> tuple[JobSpec, Iterable[Any]]:
+    """Let the task of `spec` check and convert each job's arguments. A generator becomes `PackedJobs`."""
+    return (
+        spec.for_rows(rows) if isinstance(rows, list | tuple) or is_frame(rows) else pack_rows(spec, rows, spec.source)
+    )
 
 
 def pack_rows(spec: JobSpec, rows: Iterable[Any], task: Any = None) -> tuple[JobSpec, PackedJobs]:

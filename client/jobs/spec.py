@@ -143,11 +143,7 @@ class JobSpec(NamedTuple):
         return spec.with_inputs(inputs) if has_inputs else spec, bodies
 
     def for_rows(self, rows: Any) -> tuple[JobSpec, Iterable[Any]]:
-        """Like `for_calls`, but take a dictionary for each job, or a data frame. A generator becomes `PackedJobs`."""
-        if not (isinstance(rows, list | tuple) or is_frame(rows)):
-            from .packed_jobs import pack_rows
-
-            return pack_rows(self, rows, self.source)
+        """Like `for_calls`, but take a list with a dictionary for each job, or a data frame."""
         signature = getattr(self.source, "_signature", None) if is_frame(rows) else None
         if is_frame(rows):
             from .frames import rows_of
