@@ -51,7 +51,8 @@ def find_slow_disks(options: Options, cluster: ClusterInfo) -> Iterator[str]:
         if (status["cluster"], status["node"]) == (first["cluster"], member.node) and "slow_disk_ms" in status:
             yield (
                 f"{disk} is slow, and commits took up to {status['slow_disk_ms']} ms in the last minute: "
-                f"move {status['data']} to a disk that the jobs do not use"
+                f"move {status['data']} to a disk that the jobs do not use, and raise election_timeout if the primary "
+                "keeps changing"
             )
 
 

@@ -36,8 +36,8 @@ DEFAULT_ENDPOINT: Final = "tcp://127.0.0.1:7470"
 DEMO_TASKS: Final = "penstock.compute.forecast"  # The task module that a pool uses by default.
 TASKS_HELP: Final = "Python module or package with the tasks. May be repeated."
 MOVED = (
-    "is it running, and can this machine reach it? If the cluster has moved, `penstock address` prints its new address "
-    "there: "
+    "is it running, and can this machine reach it? A stalled disk needs a longer --timeout. If the cluster has moved, "
+    "`penstock address` prints its new address there: "
 )
 # Default seconds to wait for a broker. It is short because a person is waiting at the terminal.
 PATIENCE_S: Final = 5.0
