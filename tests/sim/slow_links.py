@@ -71,6 +71,8 @@ def slow_down_storm(world: World) -> None:
 
 def check_calm(world: World) -> None:
     """Without a fault, slow links cause no election, and nobody sends anything twice (rule 41)."""
+    # Messages that the storm has delayed are a fault too, and a node answers those of an earlier process.
+    world.run_until(max(world.now_ms, world.network.find_backlog_end_ms()))
     ((primary, term),) = [(host, host.term) for host in world.primaries()]
     members = [world.hosts[node] for node in primary.machine.raft.members.everyone]
     before = {host.node: world.network.count_received(host.node) for host in members}
