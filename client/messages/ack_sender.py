@@ -59,7 +59,7 @@ def _delay_args(delay: Duration | None) -> dict[str, Any]:
 
 
 def checked_text(text: object, name: str, size: int | None = REASON_MAX) -> str:
-    """Return a text for people in a form that the broker accepts. Raises InvalidArgument if it is no string."""
+    """Return `text` as valid Unicode of at most `size` characters. Raises InvalidArgument if it is not a string."""
     if not isinstance(text, str):
         raise InvalidArgument(f"{name} is {shown(text)}", "give a string")
     return text.encode(errors="backslashreplace").decode()[:size]

@@ -255,7 +255,7 @@ class HeldAcks:
             self._suspects_alarm.set(UNWATCHED_MS)
 
     def _has_caused(self, refusal: Refusal, crash: BaseException | None) -> bool:
-        """Return whether the program has crashed of a refusal, and would do so again with the same input."""
+        """Return whether a refusal has crashed the program, and would do so again with the same input."""
         is_same = isinstance(crash, PenstockError) and crash.message == refusal.error.message and not crash.retryable
         return is_same and not self.consumer._stopped and may_be_fault_of_message(refusal.error, self.consumer.queues)
 
@@ -279,9 +279,8 @@ class HeldAcks:
     def loss(self) -> str:
         if not self.count:
             return ""
-        queues = ", ".join(self.consumer.queues)
         return (
-            f"{self.count} messages of {queues!r} will be delivered again: the program ended before the "
+            f"{self.count} messages of {self.consumer.queue!r} will be delivered again: the program ended before the "
             "messages that it sent for them were confirmed; close the consumer before exiting to wait for that"
         )
 

@@ -28,6 +28,9 @@ class Receiver(Protocol):
     def closed(self) -> bool: ...
 
     @property
+    def queue(self) -> str: ...
+
+    @property
     def queues(self) -> tuple[str, ...]: ...
 
     def _find_oldest(self, trail: Trail | None) -> int | None:

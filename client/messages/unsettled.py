@@ -101,7 +101,7 @@ class UnsettledMessages:
                 "any of %d messages of %r may have caused the exception: they are delivered again, and one at a time "
                 "if it recurs, so that only the culprit fails",
                 len(places),
-                ", ".join(sources),
+                self._held.consumer.queue,
             )
         if leases and connection.stands:
             for _ in range(EXPIRY_CHECKS):  # Closing the client before the leases have ended would just release them.
@@ -154,6 +154,6 @@ class UnsettledMessages:
                 "the consumer of %r gets no messages while %d acks wait for sends whose receipts the program keeps: "
                 "their messages stay leased, and count towards the limits max_leased and leased_max; wait for the "
                 "receipts or flush the producer more often",
-                ", ".join(self._held.consumer.queues),
+                self._held.consumer.queue,
                 self._held.count,
             )
