@@ -89,6 +89,8 @@ def _class(name: str, thing: type, names: dict[type, str]) -> Found:
         attributes |= {key: (None, note) for key, note in _set_by_methods(owner).items() if key not in attributes}
         attributes |= {key: (value, notes.get(key, "")) for key, value in vars(owner).items()}
     for key, (value, note) in attributes.items():
+        if type(value).__name__ == "Guess":  # Older releases lack this class, so it cannot be imported.
+            continue  # A name such as `publish` only raises an AttributeError that gives the right name.
         if not key.startswith("_"):
             yield from _value(f"{name}.{key}", value, note)
         elif key.startswith("__") and key in OFFERED and value is not None:
