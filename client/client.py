@@ -779,7 +779,8 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
         """Submit many jobs, and return them as a `JobArray`, in order, once all are stored durably.
 
         All arguments are checked and packed before the first job is sent. Beyond 32 MiB, they wait in a temporary
-        file, or in memory if that file cannot be written. A generator may refill the same objects for each job.
+        file in `TMPDIR`, or in memory if that file cannot be written. A generator may refill the same objects for each
+        job.
 
         The jobs are sent in batches of at most 5,000 jobs or 4 MiB. The broker accepts or refuses each batch as a
         whole, so some jobs may already be stored when an error is raised. The error's `stored_ids` names those jobs in

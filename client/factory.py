@@ -50,8 +50,9 @@ def connect(
         password: The user's password.
         token: A token (`"pstk1_..."`), which contains both the broker's address and a key.
         retry_for: How long each request keeps looking for a node that can serve it, in seconds, as a `timedelta` or as
-            a string such as `"1m"`. An SSH prompt extends this time. If no node answers at first, a warning is logged
-            after 2 seconds. `None` waits through any outage, with a warning each minute, which suits a service.
+            a string such as `"1m"`. The default is 25 seconds. An SSH prompt extends this time. If no node answers at
+            first, a warning is logged after 2 seconds. `None` waits through any outage, with a warning each minute,
+            which suits a service.
         read_only: If true, any node answers reads from its own copy, which may be out of date (see `Client.staleness`),
             and writes are refused.
         name: The name under which the client appears as the submitter or owner of jobs. The default has the program,

@@ -12,4 +12,8 @@ not break a chain or a chord.
 in `result.ready()`, raises `OperationalError` after the time of all attempts, which is 16 seconds by default. The `get`
 of a chain starts with such a read, whatever its timeout. If the URL has no host, the first connection of a process
 waits for 25 seconds.
+
+The last consumer of a queue with `auto_delete` deletes the queue when it stops, if it has the right to. If it is
+killed, the tasks wait for the next worker, unless the queue's name ends in a UUID. Control, event and reply queues end
+with their process, and so does a queue whose whole name is a UUID.
 """

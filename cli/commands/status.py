@@ -90,9 +90,14 @@ def health(options: Options, ready: bool, is_all: bool) -> int:
 
     With --all, also reports nodes that are down or low on space, hosts that keep failing a task, schedules that paused
     themselves, dead jobs, paused queues, queues whose messages have waited over a minute, and notices that cannot be
-    delivered. Each problem comes with a command to investigate or fix it. Pools with different code for one task,
-    tokens of pools that expire within two weeks, and a job whose last attempt waits for another host get a warning that
-    does not change the exit code.
+    delivered. Each problem comes with a command to investigate or fix it.
+
+    These get only a warning, which does not change the exit code: a slow disk, pools with different code for one task,
+    tokens of pools that expire within two weeks, and a job whose last attempt waits for another host.
+
+    So does a pool of `up` or `serve` that has failed to start three times in a row. The warning shows its error until
+    the pool is ready, or for five minutes after its last failure. A pool that is killed or cannot log in reports
+    nothing.
 
     If the broker has users, --ready and --all need a login or a token with the `monitor` role.
     """

@@ -137,7 +137,10 @@ def run(
     the exit code. With --local, a pipe on stdin is the list of files.
 
     With --resume, a command is skipped if it has succeeded with the same words, working directory, --env values and
-    --array index, and its stored output is printed. Files and --env-all are not compared. --dry-run skips nothing.
+    --array index, and its stored output is printed. Files and --env-all are not compared. --dry-run skips nothing. A
+    command that is listed twice has to succeed twice. After an interruption, running commands get two seconds to
+    finish. One run at a time can use the directory. The results are in its subdirectory penstock-study, which only you
+    can read. They never expire, so delete that subdirectory to start over.
 
     \b
     Examples:

@@ -46,8 +46,8 @@ class Message(BaseMessage):
         The ack waits in the background until the messages are durable that you have sent through the same client since
         you received this message.
 
-        An acked job has no result. It is `"done"` until the broker restarts, and `"expired"` afterwards. Use `complete`
-        to store a result.
+        An acked job has no result. Use `complete` to store one. A queue remembers its last 10,000 ranges of acked jobs
+        as `"done"`, and older jobs are `"expired"`.
         """
         return self._consumer.ack_many([self])
 

@@ -475,9 +475,11 @@ class Producer(SyncMethods, BaseProducer[Receipt], Closing):
     ) -> Receipt:
         """Send one message, and return a receipt without waiting for the broker.
 
-        The call blocks only while 16 batches or 16 MiB are in flight. Messages keep their order. A message with an `id`
-        or `once` is sent in a batch of its own, and messages share a batch only if their options are equal apart from
-        `delay` or `due`.
+        The call blocks only while 16 batches or 16 MiB are in flight. A message with an `id` or `once` is sent in a
+        batch of its own, and messages share a batch only if their options are equal apart from `delay` or `due`.
+
+        Messages keep their order. A service repeats refused messages, so a full disk, or a limit that you add while
+        the service runs, can reorder its messages once.
 
         Args:
             body: The content of the message, as bytes.
@@ -551,7 +553,8 @@ class Producer(SyncMethods, BaseProducer[Receipt], Closing):
             key: The ordering key of all the messages.
             **options: The `SendOptions` for all messages, except `id`. `ids`, `delays` and `dues` take one value for
                 each message. One id that is taken refuses the whole batch. But if an ack waits for the batch, and you
-                have neither kept its receipt nor been given the refusal, the other messages are stored.
+                have neither kept its receipt nor been given the refusal, the other messages are stored. Later
+                messages may overtake them if you ack more than a second after the refusal.
 
         Raises:
             InvalidArgument: The batch is empty, or an option is invalid.
