@@ -20,6 +20,7 @@ from faults.namespaces import Hosts
 pytestmark = pytest.mark.slow
 
 SECURITY, REPLICATION = "operating/security.md", "operating/replication.md"
+CONFIGURED = "operating/configured-nodes.md"
 PASSWORD = "four random words"
 
 
@@ -60,7 +61,8 @@ def test_the_tour_of_the_docs_works_on_three_machines(hosts: Hosts) -> None:
     [pytest.param(system, 4, marks=pytest.mark.long) for system in ("debian", "fedora")] + [("debian", 6)],
 )
 def test_a_cluster_by_host_names_works_as_the_docs_say(hosts: Hosts, system: str, version: int) -> None:
-    init, transfer, status, join, remove = commands(REPLICATION)
+    init, join, remove = commands(CONFIGURED)
+    transfer, status = commands(REPLICATION)
     names = init.rpartition(" --nodes ")[2]
     machines = {name: Machine(hosts, number) for number, name in enumerate(names.split(","), 1)}
     if version == 6:  # the names have no other addresses
@@ -72,7 +74,7 @@ def test_a_cluster_by_host_names_works_as_the_docs_say(hosts: Hosts, system: str
         others += f"{machines['n2'].address} n4\n"  # the new node shares a machine with the one that it replaces
         hosts.write_hosts(machine.number, OWN_LINES[system].format(name=name, address=machine.address) + others)
     first, second, last = machines.values()
-    follow(first, REPLICATION, init)
+    follow(first, CONFIGURED, init)
     with contextlib.ExitStack() as stack:
         logs = []
         for machine in machines.values():
@@ -102,10 +104,10 @@ def test_a_cluster_by_host_names_works_as_the_docs_say(hosts: Hosts, system: str
         wait_until(is_replica, "node 1 is a replica")
         follow(last, REPLICATION, transfer)
         follow(last, REPLICATION, status)
-        (add,) = re.findall(r"^add +(.*)", follow(last, REPLICATION, join), re.MULTILINE)
+        (add,) = re.findall(r"^add +(.*)", follow(last, CONFIGURED, join), re.MULTILINE)
         shutil.copytree(last.home / "node-4", second.home / "node-4")
         stack.enter_context(second.running("-C node-4 penstock serve"))
         last.ok(add)
         wait_until(lambda: "4\treplica" in last.ok(status), "the vote of the new node")
-        follow(last, REPLICATION, remove)
+        follow(last, CONFIGURED, remove)
         assert json.loads(last.ok(f"{status} --json"))["spare"] == 1
