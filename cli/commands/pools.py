@@ -62,8 +62,8 @@ COLUMNS = (
 LISTED = ("host", "name", "pid", "phase", "queues", "ranks", "busy", "in_hand", "done", "failed", "tasks", "user")
 
 QUEUE_HELP = (
-    "Queue whose jobs to run. May be repeated. Busy queues share the ranks by weight, so a=3 gets three times as many "
-    "as b.  "
+    "Queue whose jobs to run. May be repeated. Busy queues share the ranks by weight, so a=3 gets three times as much "
+    "worker time as b.  "
     f"[default: all queues of the tasks; {FUNCTIONS_QUEUE} with --allow; {COMMANDS_QUEUE} with "
     "--allow-commands]"
 )
