@@ -33,7 +33,7 @@ SHOWN = (
 )
 WIDTH = 88  # characters in a line of code
 NOT_SEARCHED = ("docs/internals/", "CONTRIBUTING.md", "CHANGELOG.md")
-SETTINGS, DECISIONS = "docs/reference/settings.md", "docs/internals/decisions/README.md"
+SETTINGS = "docs/reference/settings.md"
 
 
 def on_config(config: MkDocsConfig) -> MkDocsConfig:
@@ -54,7 +54,7 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
     own = [file for file in files if file.src_dir != config.docs_dir]  # those of the theme and the plugins
     pages = [File(name, str(ROOT), config.site_dir, config.use_directory_urls) for name in names]
     generated = {path: text for section in _reference().values() for path, (_, text) in section.items()}
-    generated |= {SETTINGS: _settings(), DECISIONS: _decisions()}
+    generated |= {SETTINGS: _settings()}
     return Files([*own, *pages, *(File.generated(config, name, content=text) for name, text in generated.items())])
 
 
@@ -105,8 +105,3 @@ def _settings() -> str:
             lines += [""] * bool(above)
         page += [f"## {table.split()[0].strip('[]')}\n", "```toml", "\n".join(lines).strip(), "```\n"]
     return "\n".join(page)
-
-
-def _decisions() -> str:
-    paths = sorted((ROOT / DECISIONS).parent.glob("0*.md"))
-    return "# Decisions\n\n" + "\n".join(f"- [{p.read_text().splitlines()[0].lstrip('# ')}]({p.name})" for p in paths)
