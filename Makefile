@@ -133,13 +133,14 @@ SEEDS ?= 1000
 sim: $(READY) ## Simulate nodes and clients under faults, for SEEDS seeds from FIRST_SEED on.
 	PYTHONPATH=tests $(BIN)/python -P -m sim.run --seeds $(SEEDS) $(if $(FIRST_SEED),--first-seed $(FIRST_SEED))
 
-# Without FIRST_SEED, each run plays new seeds. A failure prints a command that repeats it.
-laws: SEEDS = 200
+# Without FIRST_SEED, each run plays new seeds. A failure prints a command that repeats it. AGAINST=REVISION compares the
+# outcomes with those of an earlier release instead.
+laws: SEEDS = $(if $(AGAINST),50,200)
 laws: SUBJECT = services jobs
-laws: $(READY) ## Check the laws of each SUBJECT with generated programs, for SEEDS seeds from FIRST_SEED on.
+laws: $(READY) ## Check the laws of each SUBJECT with generated programs, for SEEDS seeds from FIRST_SEED on: [AGAINST=c0f52c3c].
 	status=0; for subject in $(SUBJECT); do \
 		PYTHONPATH=tests $(BIN)/python -P -m laws.command --subject $$subject --seeds $(SEEDS) \
-			$(if $(FIRST_SEED),--first-seed $(FIRST_SEED)) || status=1; \
+			$(if $(FIRST_SEED),--first-seed $(FIRST_SEED)) $(if $(AGAINST),--against "$(AGAINST)") || status=1; \
 	done; exit $$status
 
 drill-mutants: $(READY) ## Plant bugs in the broker, and check that the simulation finds each of them.

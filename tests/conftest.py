@@ -53,6 +53,8 @@ MAY_SKIP = {
     "test_with_users_calls_cannot_use_the_key_of_the_node_or_change_the_bundles_of_others": (
         "not every machine allows user namespaces"
     ),
+    "test_each_pairing_of_releases_plays_with_its_own_broker": NO_HISTORY,
+    "test_a_planted_bug_does_worse_than_the_last_release": NO_HISTORY,
     "test_programs_and_tests_of_earlier_releases_pass": NO_HISTORY,
 }
 

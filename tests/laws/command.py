@@ -22,6 +22,7 @@ from pathlib import Path
 
 from .jobs import plan as job_plan
 from .jobs import run as job_run
+from .releases import release, rounds
 from .services import plan as service_plan
 from .services import run as service_run
 from .stage import HERE, Setup, Stage
@@ -80,6 +81,7 @@ def make_parser() -> argparse.ArgumentParser:
     add("--parallel", type=int, help="the number of seeds that play at a time")
     add("--reduce", action="store_true", help="find the choices that make a service fail")
     add("--patience", type=float, default=Setup.patience_s, help="the seconds for which a rank may idle, at least")
+    add("--against", metavar="REVISION", help="report what is worse than in this release, and check no laws")
     add("--broker-python", type=os.path.abspath, default=Setup.broker_python, help="the Python of another release")
     add("--pool-python", type=os.path.abspath, default=Setup.pool_python, help="the Python of another release")
     add("--bug", default="", metavar="MODULE:NAME", help="plant a bug, such as laws.jobs.bugs:ORDER")
@@ -88,7 +90,7 @@ def make_parser() -> argparse.ArgumentParser:
 
 def repeating_command(seed: int, options: argparse.Namespace) -> str:
     words, parser = [sys.executable, "-P", "-m", "laws.command", "--seed", str(seed)], make_parser()
-    for name in ("subject", "patience", "broker_python", "pool_python", "bug"):
+    for name in ("subject", "against", "patience", "broker_python", "pool_python", "bug"):
         if (value := getattr(options, name)) != parser.get_default(name):
             words += [f"--{name.replace('_', '-')}", str(value)]
     if options.set:
@@ -116,12 +118,53 @@ def play_and_describe(plan, options: argparse.Namespace) -> tuple[list[str], str
     return [*broken], "\n".join(lines)
 
 
+def compare_releases(plans: list, options: argparse.Namespace) -> int:
+    """Report the seeds that do worse than on an earlier release, and return the exit status."""
+    draw, _ = SUBJECTS[options.subject]
+    with tempfile.TemporaryDirectory() as temporary:
+        try:
+            old = release.unpack(options.against, Path(temporary))
+        except ValueError as error:
+            make_parser().error(str(error))
+        version, parent = old.read_version(), options.keep or Path(temporary)
+        changes = {plan.seed: dict(options.set) | release.replace_new_choices(plan, version) for plan in plans}
+        plans = [draw(seed, **parts) for seed, parts in changes.items()]
+        parent.mkdir(parents=True, exist_ok=True)
+        directory = Path(tempfile.mkdtemp(prefix=f"{options.subject}-", dir=parent.resolve()))
+        findings = rounds.compare(plans, old, directory, options)
+    verdicts = Counter(report_findings(plan, findings.get(plan.seed, {}), version, options) for plan in plans)
+    print(
+        f"Of {len(plans)} seeds, {verdicts['holds']} do as well as on {options.against}, "
+        f"{verdicts['differs']} differ as intended, and {verdicts['FAILED']} have failed."
+    )
+    if options.keep:
+        print(f"The logs are in {directory}.")
+    return int(verdicts["FAILED"] > 0)
+
+
+def report_findings(plan, findings: dict, version: tuple[int, ...], options: argparse.Namespace) -> str:
+    """Print how a seed compares with the release `version`, and return the verdict."""
+    verdict, lines = "differs" if findings else "holds", []
+    for (pairing, name), text in findings.items():
+        lines.append(f"    {pairing}, {name}: {text}")
+        if pairing != rounds.OLD_CLIENTS and (reason := release.find_intention(name, version)):
+            lines.append(f"      intended: {reason}")
+        else:
+            verdict = "FAILED"
+    if findings:
+        lines.append(f"    repeat: {repeating_command(plan.seed, options)}")
+    print(f"{plan.seed} {verdict} {plan}", *lines, sep="\n")
+    return verdict
+
+
 def main() -> int:
     parser = make_parser()
     options = parser.parse_args()
     for name in ["reduce"] if options.subject == "jobs" else ["patience", "broker_python", "pool_python"]:
         if getattr(options, name) != parser.get_default(name):
             parser.error(f"--{name.replace('_', '-')} does not apply to {options.subject}")
+    if options.against and (options.reduce or {options.broker_python, options.pool_python} != {sys.executable}):
+        parser.error("--against cannot be combined with --reduce, --broker-python or --pool-python")
     draw, _ = SUBJECTS[options.subject]
     seeds = options.seed or range(options.first_seed, options.first_seed + options.seeds)
     try:
@@ -131,6 +174,11 @@ def main() -> int:
     logging.disable(logging.WARNING)  # The clients would report each restart of a broker.
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.default_int_handler)
+    if options.against:
+        try:
+            return compare_releases(plans, options)
+        except KeyboardInterrupt:
+            sys.exit("The run was interrupted.")
     executor, failures, held = make_executor(options), Counter(), 0
     try:
         for future in as_completed([executor.submit(play_and_describe, plan, options) for plan in plans]):

@@ -35,7 +35,7 @@ NEXT = "0.8.0"
 
 
 class OldRelease:
-    """Lies in `folder`. A Python process that finds `path` in PYTHONPATH imports this release as `penstock`."""
+    """A release, named by its version or its commit. With `path` in PYTHONPATH, Python imports it as `penstock`."""
 
     def __init__(self, folder: Path, version: str) -> None:
         self.version = version
@@ -56,13 +56,13 @@ class OldRelease:
 def extract(version: str, target: Path) -> None:
     """Write the files of a release into a new directory."""
     target.mkdir(parents=True)
-    with subprocess.Popen(["git", "archive", RELEASES[version]], cwd=ROOT, stdout=subprocess.PIPE) as git:
+    with subprocess.Popen(["git", "archive", RELEASES.get(version, version)], cwd=ROOT, stdout=subprocess.PIPE) as git:
         subprocess.run(["tar", "x", "-C", target, "--exclude=src/penstock"], stdin=git.stdout, check=True)
 
 
 def _shared_code(version: str) -> Path:
     """Return the code of a release. All tests share one copy, so that Python compiles it only once."""
-    code = Path(sys.prefix, "releases", RELEASES[version])
+    code = Path(sys.prefix, "releases", RELEASES.get(version, version))
     if not code.exists():
         code.parent.mkdir(exist_ok=True)
         with tempfile.TemporaryDirectory(dir=code.parent) as draft:

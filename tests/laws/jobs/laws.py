@@ -154,6 +154,6 @@ def gone(history: History) -> Iterator[str]:
 LAWS = (alone, busy, turn, order, bounded, gone)
 
 
-def judge(history: History) -> dict[str, list[str]]:
+def judge(history: History, laws=LAWS) -> dict[str, list[str]]:
     """Return the violations of each law that is broken."""
-    return {law.__name__: found for law in LAWS if (found := [*law(history)])}
+    return {law.__name__: found for law in laws if (found := [*law(history)])}

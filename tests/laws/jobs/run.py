@@ -2,9 +2,11 @@
 
 import json
 import signal
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import asdict
+from functools import partial
 from itertools import groupby
 from math import inf
 from time import monotonic
@@ -14,7 +16,7 @@ import penstock
 
 from ..stage import START_S, Stage, is_alive
 from .history import History, Outcome, Pool
-from .laws import EXIT_BEATS, judge
+from .laws import EXIT_BEATS, busy, judge
 from .plan import BEAT_S, EARLIER, LONG_LIMIT_S, NEWCOMER, RANKS, Plan
 from .waits import HOST_WAITS_S, start_times
 
@@ -27,6 +29,21 @@ SHORT_LEASE_S = 3  # The jobs of a killed pool come back after this time.
 
 def play(plan: Plan, stage: Stage) -> dict[str, list[str]]:
     """Return the violations by law. If the jobs never finish, that is reported as `ends`."""
+    with _running(plan, stage) as run:
+        return run.watch(judge)
+
+
+def record(plan: Plan, stage: Stage) -> History:
+    """Play a plan until its jobs have finished or stand still, even if it breaks a law."""
+    with _running(plan, stage) as run:
+        if "busy" in run.watch(partial(judge, laws=[busy])):
+            run.remove_obstacles()
+            run.watch(partial(judge, laws=[busy]))
+        return run.history
+
+
+@contextmanager
+def _running(plan: Plan, stage: Stage) -> Iterator["Run"]:
     (stage.directory / "plan.json").write_text(json.dumps(asdict(plan)))
     began = monotonic()
     stage.start_broker()
@@ -42,10 +59,9 @@ def play(plan: Plan, stage: Stage) -> dict[str, list[str]]:
         if plan.event in ("kill", "restart"):
             run.history.patience_s += SHORT_LEASE_S
         run.submit()
-        broken = run.watch()
+        yield run
     lines = [json.dumps({"job": job, **vars(outcome)}) + "\n" for job, outcome in run.history.outcomes.items()]
     (stage.directory / "outcomes.jsonl").write_text("".join(lines))
-    return broken
 
 
 class Run:
@@ -66,6 +82,7 @@ class Run:
         plan = self._plan
         options = {"keys": {"ordered_by": "key"}, "tenant": {"fair_by": "tenant"}}.get(plan.sharing, {})
         self._client.create_queue("work", max_failures=plan.max_failures, retry_delay=plan.retry_delay, **options)
+        (self._stage.directory / f"broker-{self._client.status()['version']}").touch()
         self._start_pools(plan.pools)
 
     def submit(self) -> None:
@@ -78,7 +95,7 @@ class Run:
         self._collectors.append(self._threads.submit(self._collect, self._jobs, 0))
         self.history.changed = monotonic()
 
-    def watch(self) -> dict[str, list[str]]:
+    def watch(self, check: Callable[[History], dict[str, list[str]]]) -> dict[str, list[str]]:
         history, deadline, judged, finished = self.history, monotonic() + RUN_S, 0.0, inf
         while history.now < deadline:
             self._stage.sleep(STEP_S)
@@ -86,14 +103,21 @@ class Run:
             if self._has_finished():
                 finished = min(finished, history.now)
                 if not self._has_children() or history.now > finished + 2 * EXIT_BEATS * BEAT_S:
-                    return judge(history)
+                    return check(history)
             if history.now > judged + JUDGE_S:
                 judged = history.now
-                if broken := judge(history):
+                if broken := check(history):
                     return broken
                 self._end_long_waits()
             self._act()
         return {"ends": [f"only {len(history.outcomes)} jobs have finished after {RUN_S} s"]}
+
+    def remove_obstacles(self) -> None:
+        """Let the straggler finish, and stop a drained pool."""
+        (self._stage.directory / "release").touch()
+        if self.history.pools["pool0"].state == "drain":
+            self._retire_first_pool("stop")
+        self.history.changed = monotonic()
 
     def _start_pools(self, count: int) -> None:
         pools = self.history.pools

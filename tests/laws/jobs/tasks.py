@@ -1,7 +1,6 @@
 """The tasks module of the pools. It follows plan.json in the working directory, and logs each call to calls.jsonl.
 
-Pools of earlier releases import it too, so it uses only public names of Penstock. Before 0.8.0, they need
-`--set returns=list`.
+Pools of earlier releases import it too, so it uses only public names of Penstock.
 """
 
 import gc
@@ -24,6 +23,7 @@ HANG_S = 300
 call_numbers = count()
 device = WeakSet()
 is_broken = False
+Path(f"pool-{penstock.__version__}").touch()  # This shows which release the workers have imported.
 
 # Processes are often replaced, so they import only what their plan needs.
 if PLAN.kind == "async":

@@ -1,6 +1,6 @@
 """What a service has sent, and what has become of it."""
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -21,6 +21,7 @@ class History:
     sent: list[Send] = field(default_factory=list)
     # For each queue and offset, an index into `sent`.
     arrived: dict[str, dict[int, int]] = field(default_factory=lambda: defaultdict(dict))
+    runs: Counter[int] = field(default_factory=Counter)  # How often the handler was called with each input.
     dead: set[int] = field(default_factory=set)
     crashed_on: set[int] = field(default_factory=set)  # The inputs whose handler has raised for a missing queue.
     left: int = 0  # The number of inputs that are not settled in the end.

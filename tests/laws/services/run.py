@@ -71,6 +71,7 @@ def reduced(plan: Plan, law: str, bug: str = "") -> Plan:
 def record(plan: Plan, story: Path | None = None) -> History:
     history = History(plan)
     world = ServiceWorld(plan.seed, PlannedFault(plan), lambda *_: False, is_told=story is not None)
+    version = world.network.primary.around.about["version"]
     with simulated(world), world:
         try:
             world.run_alone("setup", partial(fill, plan))
@@ -79,7 +80,7 @@ def record(plan: Plan, story: Path | None = None) -> History:
             world.run()
         finally:
             if story:
-                story.write_text(f"{world.story}\n")
+                story.write_text(f"The broker has version {version}.\n{world.story}\n")
         restarts = [*history.restarts]
     history.restarts = restarts  # An error while the world ends is no restart.
     return history

@@ -71,6 +71,7 @@ class Service:
         plan, later = self.plan, []
         for message in messages:
             number = message.json() if plan.send == "json" else int(message.body)
+            self.history.runs[number] += 1
             if not await self.check(message, number) or not await self.insist(message, number):
                 continue
             if plan.settle == "ack_many":

@@ -1,0 +1,45 @@
+"""Decides whether a program does worse than on the earlier release, which is the control."""
+
+from collections import defaultdict
+from typing import NamedTuple
+
+ROUNDS = 4  # A difference has to repeat three times.
+
+# The troubles that a program brings upon its own jobs and messages. Timing decides which of them are hit.
+FAILED_BATCH, FAILED_PROCESS, MISSING_QUEUE = "in a failed batch", "in a failed process", "after NotFound"
+
+
+class Fate(NamedTuple):
+    """What has become of a job or a message. `runs` counts the calls of the user's function that included it."""
+
+    succeeded: bool
+    runs: int
+    trouble: str = ""
+
+
+Fates = dict[int, Fate]
+Counts = list[dict[int, int]]  # For each round, a count for each job or message.
+
+
+def find_regressions(controls: list[Fates], trials: list[Fates]) -> dict[str, str]:
+    """Describe what was worse in every round so far, under names such as "failures" and "reruns in a failed batch"."""
+    rounds, groups, found = controls + trials, defaultdict(list), {}
+    for item in sorted(set.intersection(*map(set, rounds))):
+        groups[max(fates[item].trouble for fates in rounds)].append(item)
+    for trouble, items in groups.items():
+        good = [item for item in items if all(fates[item].succeeded for fates in rounds)]
+        failures = [{item: int(not fates[item].succeeded) for item in items} for fates in rounds]
+        reruns = [{item: fates[item].runs - 1 for item in good} for fates in rounds]
+        for name, counts, by_item in (("failures", failures, True), ("reruns", reruns, not trouble)):
+            if text := _describe_excess(counts[: len(controls)], counts[len(controls) :], by_item):
+                found[f"{name} {trouble}".strip()] = text
+    return found
+
+
+def _describe_excess(before: Counts, now: Counts, by_item: bool) -> str:
+    """Return "" unless one item is always worse, or every total exceeds the controls by more than they vary."""
+    old, new = ([sum(counts.values()) for counts in side] for side in (before, now))
+    worse = [item for item in now[0] if min(each[item] for each in now) > max(each[item] for each in before)]
+    if by_item and worse:
+        return f"{new} instead of {old}, and always for number {worse[0]}"
+    return f"{new} instead of {old}" if min(new) - max(old) > max(old) - min(old) else ""

@@ -1,0 +1,41 @@
+"""The comparison tells a regression from luck."""
+
+from laws.releases.comparison import FAILED_BATCH, Fate, find_regressions
+from laws.releases.release import find_intention
+
+GOOD, DEAD, TWICE, HIT = Fate(True, 1), Fate(False, 5), Fate(True, 2), Fate(True, 2, FAILED_BATCH)
+
+
+def rounds(fate, *victims):
+    return [{job: fate if job in jobs else GOOD for job in range(10)} for jobs in victims]
+
+
+CLEAN = rounds(GOOD, [], [], [])
+
+
+def test_a_job_that_always_fails_is_reported_even_if_more_jobs_are_saved():
+    found = find_regressions(rounds(DEAD, [1, 2], [1, 2], [1, 2]), rounds(DEAD, [7], [7], [7]))
+    assert found == {"failures": "[1, 1, 1] instead of [2, 2, 2], and always for number 7"}
+
+
+def test_a_regression_that_hits_another_job_each_time_is_reported():
+    for fate, name in ((DEAD, "failures"), (TWICE, "reruns"), (HIT, "reruns in a failed batch")):
+        assert find_regressions(CLEAN, rounds(fate, [1], [2], [3])) == {name: "[1, 1, 1] instead of [0, 0, 0]"}
+
+
+def test_a_difference_that_does_not_repeat_is_not_reported():
+    assert find_regressions(CLEAN, rounds(DEAD, [1], [1], [])) == {}
+
+
+def test_a_failed_batch_may_hold_other_jobs_than_before():
+    assert find_regressions(rounds(HIT, [1, 2], [1, 2], [1, 2]), rounds(HIT, [2, 3], [2, 3], [2, 3])) == {}
+
+
+def test_a_job_that_used_to_die_may_need_more_runs_to_succeed():
+    assert find_regressions(rounds(Fate(False, 1), [1], [1], [1]), rounds(TWICE, [1], [1], [1])) == {}
+
+
+def test_a_difference_is_intended_only_against_releases_before_its_own():
+    assert "batches" in find_intention("reruns in a failed batch", (0, 7, 0))
+    assert not find_intention("reruns in a failed batch", (0, 8, 0))
+    assert not find_intention("failures in a failed batch", (0, 7, 0))
