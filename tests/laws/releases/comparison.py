@@ -5,8 +5,9 @@ from typing import NamedTuple
 
 ROUNDS = 4  # A difference has to repeat three times.
 
-# The troubles that a program brings upon its own jobs and messages. Timing decides which of them are hit.
-FAILED_BATCH, FAILED_PROCESS, MISSING_QUEUE = "in a failed batch", "in a failed process", "after NotFound"
+# Timing decides which jobs and messages a trouble hits. Of several troubles, the first in this order counts.
+TROUBLES = ("after NotFound", "beside lost messages", "in a failed batch", "beside a failure", "")
+MISSING_QUEUE, LOSS, FAILED_BATCH, FAILED_NEIGHBOUR, _ = TROUBLES
 
 
 class Fate(NamedTuple):
@@ -25,7 +26,7 @@ def find_regressions(controls: list[Fates], trials: list[Fates]) -> dict[str, st
     """Describe what was worse in every round so far, under names such as "failures" and "reruns in a failed batch"."""
     rounds, groups, found = controls + trials, defaultdict(list), {}
     for item in sorted(set.intersection(*map(set, rounds))):
-        groups[max(fates[item].trouble for fates in rounds)].append(item)
+        groups[min((fates[item].trouble for fates in rounds), key=TROUBLES.index)].append(item)
     for trouble, items in groups.items():
         good = [item for item in items if all(fates[item].succeeded for fates in rounds)]
         failures = [{item: int(not fates[item].succeeded) for item in items} for fates in rounds]

@@ -19,16 +19,17 @@ from typing import NamedTuple
 from sim.planting import planted
 
 import penstock
-from penstock.testing.simulation import world
+from penstock.testing.simulation import connection, world
 from penstock.testing.simulation.simulate import quiet
 
 from ..jobs import run as job_run
 from ..jobs.history import History
 from ..jobs.plan import NEWCOMER
 from ..services import run as service_run
-from ..services.plan import INPUTS
+from ..services.laws import forwarded
+from ..services.plan import FAULTS, INPUTS
 from ..stage import Setup, Stage
-from .comparison import FAILED_BATCH, FAILED_PROCESS, MISSING_QUEUE, Fate, Fates
+from .comparison import FAILED_BATCH, FAILED_NEIGHBOUR, LOSS, MISSING_QUEUE, Fate, Fates
 from .release import WORKING_TREE, Release
 
 
@@ -62,23 +63,27 @@ def find_troubles(history: History) -> dict[int, str]:
             if len(call.shared) > 1 and call.has_failed:
                 troubles[job] = FAILED_BATCH
             elif call.pid in failed and call in history.calls_of[job][:-1]:
-                troubles[job] = FAILED_BATCH if history.plan.is_batch else FAILED_PROCESS
+                troubles[job] = FAILED_BATCH if history.plan.is_batch else FAILED_NEIGHBOUR
     return troubles
 
 
 def play_service(order: Order, plan, directory: Path) -> Fates:
     plan = plan.changed(seed=plan.seed + order.round)  # With the same seed, a simulation would repeat its luck.
     with planted(resolve_name(order.bug)) if order.bug else nullcontext(), quiet():
-        history = service_run.record(plan, directory / "story.log")
+        history = service_run.record(plan, directory / "story.log", service_run.FaultByProgress)
     arrived = set.intersection(*(set(history.lines(queue)) for queue in plan.output_queues))
-    return {
-        number: Fate(
-            number not in history.dead and arrived.issuperset(plan.lines_of(number)),
-            history.runs[number],
-            MISSING_QUEUE if number in history.crashed_on else "",
-        )
-        for number in range(INPUTS)
-    }
+    has_lost, fates = any(forwarded(history)), {}
+    for number in range(INPUTS):
+        trouble = ""
+        if number in history.crashed_on:
+            trouble = MISSING_QUEUE
+        elif has_lost:
+            trouble = LOSS
+        elif history.runs[number] > 1 and (history.restarts or plan.bad_inputs or plan.event in FAULTS):
+            trouble = FAILED_NEIGHBOUR
+        succeeded = number not in history.dead and arrived.issuperset(plan.lines_of(number))
+        fates[number] = Fate(succeeded, history.runs[number], trouble)
+    return fates
 
 
 def import_from(release: Release, module: str) -> ModuleType:
@@ -95,9 +100,10 @@ def import_from(release: Release, module: str) -> ModuleType:
 
 
 def simulate_broker(broker: Release) -> None:
-    """Give the simulator the nodes of `broker`, and the working tree's network, so that all get the same latency."""
+    """Give the simulator the nodes of `broker`, and the working tree's latency and points of faults."""
     network, nodes = import_from(WORKING_TREE, "testing.simulation.network"), import_from(broker, "testing.nodes")
     network.Nodes, network.Limits, world.Network = nodes.Nodes, nodes.Limits, network.Network
+    connection.Calls = import_from(WORKING_TREE, "testing.simulation.connection").Calls
 
 
 def play_safely(play, parent: Path, plan) -> tuple[int, Fates | str]:

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from upgrade.old_release import RELEASES, ROOT, OldRelease
 
-from .comparison import FAILED_BATCH, MISSING_QUEUE
+from .comparison import FAILED_BATCH, LOSS, MISSING_QUEUE
 
 # For each version, the choices that it has introduced, and what programs did before.
 INTRODUCED = {
@@ -25,6 +25,7 @@ INTRODUCED = {
 INTENDED = {
     (0, 8, 0): {
         f"reruns {FAILED_BATCH}": "batches grow sooner, so a failed call holds more jobs (decision 67)",
+        f"reruns {LOSS}": "a service no longer gets past a refusal by dropping its outputs (decision 63)",
         f"failures {MISSING_QUEUE}": "a handler's NotFound counts, since its message may name the queue (decision 63)",
     }
 }

@@ -29,9 +29,11 @@ def compare(plans: list, old: Release, directory: Path, options: argparse.Namesp
     parallel = max(1, (options.parallel or 2 * (os.cpu_count() or 1)) // len(pairings))
     suspects = {(plan.seed, name): {} for plan in plans for name in pairings if name != CONTROL}
     played, findings = defaultdict(list), defaultdict(dict)
+    print(f"Playing {len(plans)} seeds of {options.subject} as {', '.join(pairings)}.", flush=True)
     for number in range(ROUNDS):
         controls = {(seed, CONTROL) for seed, _ in suspects}
-        print(f"Round {number + 1} of {ROUNDS} plays {len(controls)} seeds of {options.subject}.", flush=True)
+        if number:
+            print(f"Repeating {len(controls)} seeds that did worse ({number} of {ROUNDS - 1}).", flush=True)
         orders = {}
         for name, releases in pairings.items():
             if chosen := [plan for plan in plans if (plan.seed, name) in controls | suspects.keys()]:

@@ -37,12 +37,22 @@ class ServiceWorld(World):
 class PlannedFault(Faults):
     """The plan's fault. The calls of all threads count together, because a single thread may make very few."""
 
-    def __init__(self, plan: Plan) -> None:
+    def __init__(self, history: History) -> None:
+        plan, self._history = history.plan, history
         super().__init__(plan.seed, (), [f"service@{plan.moment}={plan.event}"] if plan.event in FAULTS else [])
         self._calls = count(1)
 
     def at(self, *_):
         return super().at("service", next(self._calls))
+
+
+class FaultByProgress(PlannedFault):
+    """The plan's fault, after a number of inputs. Releases make different calls, but reach this point alike."""
+
+    def at(self, *_):
+        moment = self._history.plan.moment
+        is_due = self._history.runs.total() > moment % INPUTS and next(self._calls) == 1
+        return Faults.at(self, "service", moment) if is_due else None
 
 
 def play(plan: Plan, bug: str = "", story: Path | None = None) -> dict[str, list[str]]:
@@ -68,9 +78,9 @@ def reduced(plan: Plan, law: str, bug: str = "") -> Plan:
     return plan
 
 
-def record(plan: Plan, story: Path | None = None) -> History:
+def record(plan: Plan, story: Path | None = None, fault: type[PlannedFault] = PlannedFault) -> History:
     history = History(plan)
-    world = ServiceWorld(plan.seed, PlannedFault(plan), lambda *_: False, is_told=story is not None)
+    world = ServiceWorld(plan.seed, fault(history), lambda *_: False, is_told=story is not None)
     version = world.network.primary.around.about["version"]
     with simulated(world), world:
         try:
