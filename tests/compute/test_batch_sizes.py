@@ -145,6 +145,14 @@ def test_calls_that_run_out_of_memory_become_rare():
         assert median(call.jobs for call in calls) >= 50
 
 
+@pytest.mark.parametrize("fits", [5, 10, 100])
+def test_after_a_call_was_too_large_later_calls_try_at_most_twice_a_size_that_worked(fits):
+    for calls in simulate_seeds(50_000, fixed_s=0.06, fits=fits):
+        first_failure = next(at for at, call in enumerate(calls) if call.has_failed)
+        recovered = next(at for at in range(first_failure, len(calls)) if not calls[at].has_failed)
+        assert fits < max(call.jobs for call in calls[recovered:]) <= 2 * fits
+
+
 def test_random_failures_do_not_lower_a_proven_size():
     assert all(calls[-1].end_s < 280 for calls in simulate_seeds(200_000, fixed_s=0.06, each_s=0.001, flaky=0.05))
 
