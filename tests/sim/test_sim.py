@@ -2,7 +2,9 @@
 
 import pytest
 
-from sim.plan import run
+from penstock.peers.raft.messages import TimeoutNow
+from sim.plan import _stay_calm, run
+from sim.world import World
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 5))])
@@ -19,10 +21,17 @@ def test_the_same_seed_is_the_same_world() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.long
-def test_a_transfer_that_waited_behind_a_snapshot_causes_one_election():
-    outcome = run(36301314)
-    assert (outcome.fault, outcome.terms) == (None, 2), outcome.story
+def test_a_transfer_that_the_storm_has_delayed_may_cause_one_election():
+    world = World(0, 3)
+    world.populate((), ())
+    world.run_until(5_000)
+    ((primary, term),) = [(host, host.term) for host in world.primaries()]
+    heir = next(host for host in world.hosts.values() if host is not primary)
+    world.network.clogged[primary.node, heir.node] = world.now_ms + 1_000
+    world.send(primary, heir, TimeoutNow(term, primary.node), broadcast=False)
+    world.network.heal()
+    _stay_calm(world)
+    assert [(host, host.term) for host in world.primaries()] == [(heir, term + 1)]
 
 
 @pytest.mark.slow
