@@ -5,9 +5,17 @@ from typing import NamedTuple
 
 ROUNDS = 4  # A difference has to repeat three times.
 
-# Timing decides which jobs and messages a trouble hits. Of several troubles, the first in this order counts.
-TROUBLES = ("after NotFound", "beside lost messages", "in a failed batch", "beside a failure", "")
-MISSING_QUEUE, LOSS, FAILED_BATCH, FAILED_NEIGHBOUR, _ = TROUBLES
+# Timing decides which jobs and messages a trouble hits, so only their totals are compared.
+# Of several troubles, the first in this order counts.
+TROUBLES = (
+    "after NotFound",
+    "beside lost messages",
+    "in a list of errors without a retry",
+    "in a failed batch",
+    "beside a failure",
+    "",
+)
+MISSING_QUEUE, LOSS, FAILED_LIST, FAILED_BATCH, FAILED_NEIGHBOUR, _ = TROUBLES
 
 
 class Fate(NamedTuple):
@@ -28,11 +36,12 @@ def find_regressions(controls: list[Fates], trials: list[Fates]) -> dict[str, st
     for item in sorted(set.intersection(*map(set, rounds))):
         groups[min((fates[item].trouble for fates in rounds), key=TROUBLES.index)].append(item)
     for trouble, items in groups.items():
-        good = [item for item in items if all(fates[item].succeeded for fates in rounds)]
+        # If the victims of a trouble were left out, only the control's luckiest items would be compared.
+        good = [item for item in items if (any if trouble else all)(fates[item].succeeded for fates in rounds)]
         failures = [{item: int(not fates[item].succeeded) for item in items} for fates in rounds]
-        reruns = [{item: fates[item].runs - 1 for item in good} for fates in rounds]
-        for name, counts, by_item in (("failures", failures, True), ("reruns", reruns, not trouble)):
-            if text := _describe_excess(counts[: len(controls)], counts[len(controls) :], by_item):
+        reruns = [{item: max(0, fates[item].runs - 1) for item in good} for fates in rounds]
+        for name, counts in (("failures", failures), ("reruns", reruns)):
+            if text := _describe_excess(counts[: len(controls)], counts[len(controls) :], by_item=not trouble):
                 found[f"{name} {trouble}".strip()] = text
     return found
 

@@ -29,7 +29,7 @@ from ..services import run as service_run
 from ..services.laws import forwarded
 from ..services.plan import FAULTS, INPUTS
 from ..stage import Setup, Stage
-from .comparison import FAILED_BATCH, FAILED_NEIGHBOUR, LOSS, MISSING_QUEUE, Fate, Fates
+from .comparison import FAILED_BATCH, FAILED_LIST, FAILED_NEIGHBOUR, LOSS, MISSING_QUEUE, Fate, Fates
 from .release import WORKING_TREE, Release
 
 
@@ -64,6 +64,8 @@ def find_troubles(history: History) -> dict[int, str]:
                 troubles[job] = FAILED_BATCH
             elif call.pid in failed and call in history.calls_of[job][:-1]:
                 troubles[job] = FAILED_BATCH if history.plan.is_batch else FAILED_NEIGHBOUR
+    if history.plan.trouble in ("fail_list", "size_list") and history.plan.max_failures == 1:
+        return dict.fromkeys(troubles, FAILED_LIST)
     return troubles
 
 

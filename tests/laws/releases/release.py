@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from upgrade.old_release import RELEASES, ROOT, OldRelease
 
-from .comparison import FAILED_BATCH, LOSS, MISSING_QUEUE
+from .comparison import FAILED_BATCH, FAILED_LIST, LOSS, MISSING_QUEUE
 
 # For each version, the choices that it has introduced, and what programs did before.
 INTRODUCED = {
@@ -21,10 +21,13 @@ INTRODUCED = {
         ("bad", "reject_error"): "reject",
     }
 }
+LARGER_BATCHES = "batches grow sooner, so a failed call holds more jobs (decision 67)"
 # For each version, what its pools and clients do worse on purpose. Each entry needs an upgrade note in the changelog.
 INTENDED = {
     (0, 8, 0): {
-        f"reruns {FAILED_BATCH}": "batches grow sooner, so a failed call holds more jobs (decision 67)",
+        f"reruns {FAILED_BATCH}": LARGER_BATCHES,
+        f"reruns {FAILED_LIST}": LARGER_BATCHES,
+        f"failures {FAILED_LIST}": LARGER_BATCHES,
         f"reruns {LOSS}": "a service no longer gets past a refusal by dropping its outputs (decision 63)",
         f"failures {MISSING_QUEUE}": "a handler's NotFound counts, since its message may name the queue (decision 63)",
     }
