@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from struct import pack
 
 import psutil
 import pytest
+import zmq
 from kit.raw_client import RawClient
 from kit.waiting import wait_until
 from kit.zmtp import COMMAND, GREETING_BYTES, LONG, CurveClient, Tap, dial, exchange, greeting, names
@@ -72,7 +73,8 @@ def test_who_chooses_the_routing_id_of_the_next_connection_does_not_end_the_daem
             for number in range(40):
                 route = b"\0" + pack(">I", 0x6B8B4567 + number)  # those of a process whose random numbers nobody seeds
                 thief = thieves.enter_context(RawClient(daemon.endpoint, route=route, token=token))
-                thief.say_later("hello", 0, {"version": 1})
+                with suppress(zmq.Again):  # The broker may have refused the handshake already.
+                    thief.socket.send_multipart(wire.request("hello", 0, {"version": 1}), zmq.NOBLOCK)
         for _ in range(3):
             assert connect_s(admin) < HONEST_S
     assert daemon.running

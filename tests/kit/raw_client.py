@@ -24,6 +24,8 @@ class RawClient:
         self.context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
         self.socket = self.context.socket(zmq.DEALER)
         self.socket.setsockopt(zmq.LINGER, 0)
+        # After a refused handshake, libzmq does not connect again, so a send would wait forever.
+        self.socket.setsockopt(zmq.SNDTIMEO, round(PATIENCE_S * 1000))
         self.socket.setsockopt(zmq.SNDHWM, hwm)
         self.socket.setsockopt(zmq.RCVHWM, hwm)
         if route:
