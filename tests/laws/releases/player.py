@@ -64,7 +64,7 @@ def find_troubles(history: History) -> dict[int, str]:
                 troubles[job] = FAILED_BATCH
             elif call.pid in failed and call in history.calls_of[job][:-1]:
                 troubles[job] = FAILED_BATCH if history.plan.is_batch else FAILED_NEIGHBOUR
-    if history.plan.trouble in ("fail_list", "size_list") and history.plan.max_failures == 1:
+    if history.plan.trouble == "fail_list" and history.plan.max_failures == 1:
         return dict.fromkeys(troubles, FAILED_LIST)
     return troubles
 
