@@ -153,6 +153,12 @@ def test_after_a_call_was_too_large_later_calls_try_at_most_twice_a_size_that_wo
         assert fits < max(call.jobs for call in calls[recovered:]) <= 2 * fits
 
 
+@pytest.mark.parametrize("fits", [5, 10, 100])
+def test_the_first_call_that_is_too_large_has_at_most_four_times_the_jobs_that_fit(fits):
+    for calls in simulate_seeds(5_000, fixed_s=0.06, fits=fits):
+        assert next(call.jobs for call in calls if call.has_failed) <= 4 * fits
+
+
 def test_random_failures_do_not_lower_a_proven_size():
     assert all(calls[-1].end_s < 280 for calls in simulate_seeds(200_000, fixed_s=0.06, each_s=0.001, flaky=0.05))
 
