@@ -58,10 +58,17 @@ test-slow: JOBS := 4
 test-slow: install-all ## Run the tests marked `slow`, in under 20 minutes on two cores: [ONLY=tests/executor].
 	$(PYTEST) --tier slow --durations 10 $(ONLY)
 
+# pytest exits with 2 if it was interrupted, and with 5 if it has selected no test.
 test-long: JOBS := 3
 test-long: install-all $(LONG) $(if $(ONLY),,types-macos) ## Run the tests marked `long`, which `make check` leaves out: [ONLY=tests/executor].
-	@$(PYTEST) $(ENDLESS) --tier long --durations 10 $(ONLY) || \
-		{ code=$$?; test $$code != 5 || echo "There are no long tests here. $(BIN)/pytest PATH runs all tests of a path." >&2; exit $$code; }
+	@$(PYTEST) $(ENDLESS) --tier long --durations 10 -m "not alone" $(ONLY); parallel=$$?; \
+	test $$parallel != 2 || exit 2; \
+	$(BIN)/pytest -q $(ENDLESS) --tier long -m alone $(ONLY); alone=$$?; \
+	case $$parallel,$$alone in \
+		0,0 | 0,5 | 5,0) ;; \
+		5,5) echo "There are no long tests here. $(BIN)/pytest PATH runs all tests of a path." >&2; exit 5 ;; \
+		*) echo "Long tests have failed. Both summaries are above." >&2; exit 1 ;; \
+	esac
 
 test-celery: $(SOURCES)/.celery ## Run Celery's own integration tests for tasks and canvas. They need redis-server.
 	@$(INSTALL) "redis>=5"

@@ -174,6 +174,7 @@ def test_rule_41_a_large_message_on_slow_links_causes_no_election_and_crosses_th
 
 
 @pytest.mark.long
+@pytest.mark.alone  # On a busy machine, the largest messages hold up the primary until the others elect a new one.
 @pytest.mark.parametrize(("rate", "delay_ms"), [("1gbit", 0), ("100mbit", 0), ("100mbit", 20)])
 def test_a_cluster_carries_everything_once(links, stack, rate, delay_ms):
     if delay_ms:  # All large messages pass the primary.
