@@ -106,7 +106,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 def pytest_configure(config: pytest.Config) -> None:
     """Choose the tier, and keep the tests away from the logins and settings of the person who runs them."""
     if tier := config.getoption("tier"):
-        config.option.markexpr = TIERS[tier]
+        marks = config.option.markexpr
+        config.option.markexpr = f"({TIERS[tier]}) and ({marks})" if marks else TIERS[tier]
     folder = os.environ["XDG_CONFIG_HOME"] = tempfile.mkdtemp(prefix="penstock-config-")
     config.add_cleanup(lambda: shutil.rmtree(folder, ignore_errors=True))
     # A script that starts the tests with `&` has them ignore Ctrl-C, and all programs that they start would, too.

@@ -40,9 +40,22 @@ def is_run(name, ids):
     return re.search(rf"{re.escape(name)}\b", ids) is not None
 
 
+def collect(*arguments):
+    command = [sys.executable, "-P", "-m", "pytest", "--collect-only", "-q", *arguments]
+    return subprocess.check_output(command, cwd=ROOT, text=True, timeout=240)
+
+
+def test_the_mark_alone_divides_the_long_tier():
+    whole, parallel, alone = (
+        re.findall(r"::.*", collect("--tier", "long", "-m", marks, "tests/faults/test_network.py"))
+        for marks in ("", "not alone", "alone")
+    )
+    assert alone
+    assert sorted(parallel + alone) == sorted(whole)
+
+
 def test_ci_has_a_test_of_each_rule_guarantee_page_and_story():
-    command = [sys.executable, "-P", "-m", "pytest", "--collect-only", "-q", "--tier", "all"]
-    ids = subprocess.check_output(command, cwd=ROOT, text=True, timeout=240)
+    ids = collect("--tier", "all")
     rules = re.findall(r"^\*\*(\d+)\. ", (ROOT / "docs/internals/rules.md").read_text(), re.MULTILINE)
     manual = "".join(page.read_text() for page in (ROOT / "docs").rglob("*.md"))
     wanted = [*KEPT, *(f"::test_rule_{rule}_" for rule in rules), *re.findall(r"tested by (\S+/test_\S+\.py)", manual)]
