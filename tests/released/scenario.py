@@ -54,6 +54,7 @@ def scenario() -> Iterator[Promise]:
                     _spreadsheet(recorder, Path(home))
                     _records_and_reruns(recorder, requests, Path(home))
                     _drain_pool(recorder, requests)
+                    _report_failing_pool(recorder, requests)
             _study_directory(recorder, Path(home))
         if recorder.knows("login"):  # the first release had no users
             with daemons.PrivateDaemon("[security]\nauth = true\n", Path(home) / "secure") as daemon:
@@ -402,6 +403,14 @@ def _drain_pool(recorder: Recorder, requests: Requests) -> None:
             recorder.command(f"pool {word} {name}")
     for op in ("pool_drain", "pool_resume"):
         recorder.request(requests, op, pool="adders")
+
+
+def _report_failing_pool(recorder: Recorder, requests: Requests) -> None:
+    """Report a failed start often enough for the status to list the pool."""
+    for started_ms in (1, 2, 3):
+        failure = {"host": "node1", "tasks": "missing", "started_ms": started_ms, "why": "the import has failed"}
+        recorder.request(requests, "pool_failure", counted=False, **failure)
+    recorder.request(requests, "status", counted=False)
 
 
 def _study_directory(recorder: Recorder, home: Path) -> None:
