@@ -121,3 +121,10 @@ def test_each_directory_says_which_file_to_read_first(name):
 def test_the_directories_of_tests_mirror_the_source():
     found = {path.relative_to(ROOT / "tests").parts[0] for path in (ROOT / "tests").glob("*/**/*.py")}
     assert found - OWN_TEST_DIRECTORIES == {*DIRECTORIES}
+
+
+def test_the_dispatcher_reads_no_clock_of_its_own():
+    files = [*(ROOT / "compute/dispatch").glob("*.py")]
+    pattern = re.compile(r"^\s*(import|from) (time|datetime|threading|socket)\b|import .*\bwall_us\b", re.MULTILINE)
+    assert files
+    assert [path.name for path in files if pattern.search(path.read_text())] == []

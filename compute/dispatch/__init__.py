@@ -1,6 +1,7 @@
 """Decides which jobs a pool leases and where they run, and reports their outcomes.
 
-All of this code runs in the supervisor process. It starts no processes and opens no sockets; `pool/` does that.
+All of this code runs in the supervisor process. It starts no processes, opens no sockets and reads no clock of its
+own. `pool/` provides these, and the simulated pool in `tests/laws/pools/` replaces them.
 
 | module | responsibility |
 |---|---|
@@ -20,7 +21,7 @@ All of this code runs in the supervisor process. It starts no processes and open
 | `settlement.py`, `job_spans.py` | report the outcomes of jobs |
 | `putting_back.py` | decides when a job that returns without a failure may run again |
 | `leasing.py` | decides how many jobs to lease, from which queue, and for which tasks |
-| `job_source.py`, `processes.py` | define the dispatcher's interfaces to the queue and the processes |
+| `job_source.py`, `processes.py`, `clock.py` | define the interfaces to the queue, the processes and time |
 
 Start reading at `job_dispatcher.py`.
 """

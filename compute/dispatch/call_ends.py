@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import math
-import time
 from collections.abc import Callable, Sequence
 from itertools import groupby
 from operator import attrgetter
@@ -60,10 +59,10 @@ class CallEnds:
         """Charge a call, and settle or requeue its jobs. Unless the call has returned, its chunk leaves its ranks."""
         chunk, sizer, seconds = end.chunk, self._find_sizer(end), end.seconds
         if end.how is not How.RETURNED:  # This includes the wait for a new process, which failures make necessary.
-            seconds = max(seconds, self._scheduler.uncounted_s(chunk.chunk, time.monotonic()))
+            seconds = max(seconds, self._scheduler.uncounted_s(chunk.chunk, self._jobs.clock.now_s()))
         self._charge(chunk, end.size, seconds / (1 + len(end.earlier)))
         for each in end.earlier:
-            shared_s = self._scheduler.uncounted_s(each.chunk, time.monotonic())
+            shared_s = self._scheduler.uncounted_s(each.chunk, self._jobs.clock.now_s())
             self._charge(each, each.size, shared_s / (1 + len(end.earlier)))
         match decide(end.how, end.size, end.faults, end.seconds, self._describe_size(end, sizer)):
             case Verdict.ACCEPT:
@@ -105,7 +104,7 @@ class CallEnds:
         self._jobs.settlement.settle(messages, results, faults, 0)
 
     def _charge(self, chunk: Assignment, count: int, seconds: float) -> None:
-        now_s, work_s = time.monotonic(), seconds * len(chunk.ranks)
+        now_s, work_s = self._jobs.clock.now_s(), seconds * len(chunk.ranks)
         self._jobs.shares.add(self._in_flight.group(chunk.batch).queue, count, work_s, now_s)
         self._jobs.ahead.ended(work_s / count)
         self._jobs.renewals.note_call(chunk.ranks[0], self._scheduler.began_ms(chunk.chunk) / 1000, seconds, now_s)
@@ -168,8 +167,8 @@ class CallEnds:
         if sizer is None or end.how in (How.CANCELLED, How.SUSPECTED):
             return
         sizer.ceiling.note_failure(end.jobs_each)
-        if time.monotonic() - self._logged_s >= LOG_S:
-            self._logged_s = time.monotonic()
+        if self._jobs.clock.now_s() - self._logged_s >= LOG_S:
+            self._logged_s = self._jobs.clock.now_s()
             log.warning(
                 "a call of the task %s with %d jobs has failed, so they run again in smaller batches: %s",
                 self._in_flight.group(end.chunk.batch).task,

@@ -11,7 +11,6 @@ responsible job as it does after a crash.
 
 from __future__ import annotations
 
-import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from functools import partial
@@ -70,7 +69,7 @@ class ConcurrentJobs(DispatchStrategy):
         if stuck := [(ended[fault.place], fault) for fault in faults if ended[fault.place].stuck_s]:
             self._stuck.setdefault(frame.rank, []).extend(stuck)
             for job, fault in stuck:
-                call = Call((frame.rank,), job.batch, job.place, 1, time.monotonic() - job.stuck_s)
+                call = Call((frame.rank,), job.batch, job.place, 1, self._jobs.clock.now_s() - job.stuck_s)
                 self._jobs.spans.broken_off([call], fault.error)
             self._jobs.workers.restart(frame.rank)
             others = [place for place, job in enumerate(ended) if not job.stuck_s]

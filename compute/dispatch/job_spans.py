@@ -7,12 +7,12 @@ the job's span, and each rank creates a child span.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from ..protocol.frames import Fault, unpack
 from ..tasks.job_metadata import BatchMetadata
+from .clock import Clock
 from .in_flight import Call, InFlightJobs
 from .job_source import JobSource
 
@@ -23,7 +23,8 @@ if TYPE_CHECKING:
 class JobSpans:
     """Creates the supervisor's tracing spans for jobs. If `tracing` is None, the methods do nothing."""
 
-    def __init__(self, tracing: Tracing | None, source: JobSource, in_flight: InFlightJobs) -> None:
+    def __init__(self, tracing: Tracing | None, source: JobSource, in_flight: InFlightJobs, clock: Clock) -> None:
+        self._clock = clock
         self._tracing = tracing
         self._source = source
         self._in_flight = in_flight
@@ -65,7 +66,7 @@ class JobSpans:
             if span is None:
                 assert self._tracing is not None
                 messages = self._in_flight.group(batch).messages[first : first + size]
-                began_ns = time.time_ns() - int((time.monotonic() - since_s) * 1e9)
+                began_ns = 1000 * self._clock.wall_us(since_s)
                 span = self._tracing.begin([*self._source.metadata_of(messages).each()], ranks[0], began_ns)
             if span is not None:
                 _fail(span, error)

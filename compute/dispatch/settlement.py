@@ -6,7 +6,6 @@ So every job leaves the pool through `Settlement`, which skips cancelled jobs an
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
@@ -20,6 +19,7 @@ from ..tasks.ending import NEVER, Ending
 from ..tasks.failure_log import FailureLog
 from ..tasks.job_metadata import JobMetadata
 from ..tasks.progress import LINE_MAX, JobReport, clean
+from .clock import Clock
 from .job_source import JobSource
 from .putting_back import PuttingBack
 
@@ -119,7 +119,8 @@ class Settlement:
     `defaults` maps each queue to the task that runs jobs without a task name.
     """
 
-    def __init__(self, source: JobSource, cancel_grace_s: float, ending: Ending = NEVER) -> None:
+    def __init__(self, source: JobSource, clock: Clock, cancel_grace_s: float, ending: Ending = NEVER) -> None:
+        self._clock = clock
         self._ending = ending
         self.cancelled = CancelledJobs(cancel_grace_s)
         self.counters = Counters()
@@ -182,7 +183,7 @@ class Settlement:
         done = self._source.take_confirmed(timeout_s)
         if done:
             self.counters.done += done
-            self.counters.last_result_ms = time.time_ns() // 1_000_000
+            self.counters.last_result_ms = self._clock.wall_ns() // 1_000_000
 
     def _fail(self, faults: list[tuple[Any, Fault]]) -> None:
         failed = [(message, fault) for message, given in faults if (fault := self._unless_given_back(message, given))]
@@ -208,7 +209,7 @@ class Settlement:
         Otherwise return the error to report.
         """
         if fault.is_put_back:
-            decided = self._putting_back.decide(*self._describe(message), fault, time.monotonic())
+            decided = self._putting_back.decide(*self._describe(message), fault, self._clock.now_s())
             if isinstance(decided, Fault):
                 return decided
             self.note(message, decided.note)
@@ -217,7 +218,7 @@ class Settlement:
             fault.interrupted and self.is_stopped
         ):  # A stop does not show that the job needs more time than pools have.
             self._source.release([message])
-        elif fault.interrupted and self._ending.binding == NEVER and self._ending.is_near(now_s := time.monotonic()):
+        elif fault.interrupted and self._ending.binding == NEVER and self._ending.is_near(now_s := self._clock.now_s()):
             # This pool keeps taking jobs, so without a delay the job would start and save over and over.
             self.note(message, "the time of this batch job is nearly up, so an interrupted call waits for the next run")
             self._source.release([message], self._ending.void_s - now_s)

@@ -31,6 +31,7 @@ from typing import TYPE_CHECKING, Any
 from ...client.trace_choice import VARIABLE as TRACING
 from ...common.errors import PenstockError
 from ..dispatch.chunks import ChunkScheduler
+from ..dispatch.clock import Clock
 from ..dispatch.job_dispatcher import JobDispatcher
 from ..dispatch.job_source import JobSource
 from ..dispatch.leasing import QueueShares
@@ -116,6 +117,7 @@ class Supervisor:
         self._cancel_flags = CancelFlags.create(settings.cancel_file)
         self._scheduler = ChunkScheduler(config.ranks, plan.concurrency)
         self._dispatcher = JobDispatcher(
+            Clock(time.monotonic, time.time_ns),
             source,
             self._prefetcher,
             plan.tasks,

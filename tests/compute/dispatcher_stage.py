@@ -11,6 +11,7 @@ from typing import Any
 
 from penstock.client.tracing import Tracing
 from penstock.compute.dispatch.chunks import ChunkScheduler
+from penstock.compute.dispatch.clock import Clock
 from penstock.compute.dispatch.job_dispatcher import JobDispatcher
 from penstock.compute.dispatch.job_source import Backlog, JobSpec
 from penstock.compute.dispatch.leasing import QueueShares
@@ -190,8 +191,10 @@ class Stage:
         tasks[COMMAND] = Task(lambda n: n, queue="q", name=COMMAND, time_limit=60)
         self.scheduler = ChunkScheduler(ranks, {"fetch": 50})
         resources = Resources(2 * ranks, ranks << 30, tuple(map(str, range(gpus))))
+        self.now_s = time.monotonic  # A test may replace this clock.
+        clock = Clock(lambda: self.now_s(), time.time_ns)
         self.dispatcher = JobDispatcher(
-            self.source, self.prefetcher, {"q": tasks}, QueueShares({"q": 1.0}),  # type: ignore[arg-type]
+            clock, self.source, self.prefetcher, {"q": tasks}, QueueShares({"q": 1.0}),
             self.scheduler, resources, self.slots, self.flags, 0.0, tracing, ending,
         )  # fmt: skip
         self.workers, self.ranks = FakeProcesses(), FakeWorld()

@@ -131,10 +131,10 @@ def test_a_pool_that_was_idle_leases_only_what_it_can_begin(stage: Stage) -> Non
 
 
 @pytest.mark.parametrize("finishes", [True, False])
-def test_no_jobs_are_leased_until_a_brief_job_finishes_or_turns_out_longer(stage, monkeypatch, finishes) -> None:
+def test_no_jobs_are_leased_until_a_brief_job_finishes_or_turns_out_longer(stage, finishes) -> None:
     stage.finish()
     now_s = time.monotonic()
-    monkeypatch.setattr(time, "monotonic", lambda: now_s)
+    stage.now_s = lambda: now_s
     stage.dispatcher._jobs.ahead.seconds_each = BRIEF_S / 10
     stage.prefetcher.give([JOBS])
     stage.turn()
