@@ -12,21 +12,19 @@ from hypothesis import given
 from hypothesis import strategies as st
 from kit.calling import plain_calling
 
-from penstock.compute.protocol.frames import Frame, Jobs, Kind, pack_jobs, unpack_results
-from penstock.compute.rank.task_caller import HeldResults, TaskCaller
+from penstock.compute.protocol.frames import Frame, Jobs, unpack_results
 from penstock.compute.tasks.current_job import current_jobs
 from penstock.compute.tasks.job_metadata import BatchMetadata
 from penstock.compute.tasks.task import Task
 from penstock.protocol.values import pack, unpack
+from penstock.testing.direct_caller import DirectCaller
 
-FIRST = 10  # the place of the first job in its batch
 
-
-class Caller(TaskCaller):
-    """Runs jobs here. `results` and `errors`: by the number of the job."""
+class Caller(DirectCaller):
+    """Runs jobs here. `results` and `errors` are keyed by the number of the job."""
 
     def __init__(self, function: Callable[..., Any], batch: bool = True) -> None:
-        super().__init__(3, {"work": Task(function, name="work", batch=batch)}, plain_calling())
+        super().__init__({"work": Task(function, name="work", batch=batch)}, plain_calling(), None)
         self.results: dict[int, Any] = {}
         self.errors: dict[int, Any] = {}
         self.marks: list[range] = []
@@ -34,25 +32,19 @@ class Caller(TaskCaller):
 
     def run_jobs(self, count: int) -> None:
         jobs = Jobs("work", [pack({"n": n}) for n in range(count)], BatchMetadata("work", [(0, count, 1, 1, 0, 0)]))
-        self.run(Frame(Kind.JOBS, batch=1, first=FIRST, size=count, payload=pack_jobs(jobs)))
+        for frame in self.call(jobs, None):
+            assert frame.first == len(self.results) + len(self.errors), "results come in the order of the jobs"
+            results, faults, _ = unpack_results(frame.payload)
+            self.results |= {place: unpack(each) for place, each in enumerate(results, frame.first) if each is not None}
+            self.errors |= {fault.place: unpack(fault.error) for fault in faults}
         assert sorted([*self.results, *self.errors]) == [*range(count)]
 
     def may_begin(self, frame: Frame, first: int, size: int) -> bool:
-        self.marks.append(range(first - FIRST, first - FIRST + size))
+        self.marks.append(range(first, first + size))
         return True
 
-    def hold(self, results: HeldResults) -> None:
-        pass
-
     def cancelled(self, batch: int, place: int) -> bool:
-        return place - FIRST in self.flags
-
-    def send_results(self, frame: Frame) -> None:
-        assert frame.first - FIRST == len(self.results) + len(self.errors), "results come in the order of the jobs"
-        results, faults, _ = unpack_results(frame.payload)
-        first = frame.first - FIRST
-        self.results |= {first + place: unpack(each) for place, each in enumerate(results) if each is not None}
-        self.errors |= {fault.place - FIRST: unpack(fault.error) for fault in faults}
+        return place in self.flags
 
 
 @pytest.fixture
@@ -116,8 +108,8 @@ def test_one_line_names_the_task_the_culprits_and_the_size_of_the_call(capsys: p
     calls_for(range(5), 8)
     calls_for({0}, 1)  # it was alone: its error says everything
     assert capsys.readouterr().err.splitlines() == [
-        "rank 3: batch task 'work' raised in a call of 200 jobs because of work/77",
-        "rank 3: batch task 'work' raised in a call of 8 jobs because of work/0, work/1, work/2 and 2 more",
+        "rank 0: batch task 'work' raised in a call of 200 jobs because of work/77",
+        "rank 0: batch task 'work' raised in a call of 8 jobs because of work/0, work/1, work/2 and 2 more",
     ]
 
 
