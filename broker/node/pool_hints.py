@@ -13,8 +13,9 @@ from ..queues.queue import Queue
 
 
 def describe_for_pool(queue: Queue, pieces: Sequence[Piece]) -> dict[str, Any]:
-    """Return the additional keys of a delivery to a pool. Most deliveries have none."""
-    hints: dict[str, Any] = {}
+    """Return the additional keys of a delivery to a pool."""
+    # This key is sent even if it is empty, so that the pool can tell that the broker reports such jobs.
+    hints: dict[str, Any] = {"once": [*_find_only_attempts(queue, pieces)]}
     if last := [each for _, span in pieces if span.failures for each in _find_last_retries(queue, span)]:
         hints["last"] = last
     if queue.options.fair_by is not None:
@@ -24,6 +25,17 @@ def describe_for_pool(queue: Queue, pieces: Sequence[Piece]) -> dict[str, Any]:
         if any(priorities):
             hints["priorities"] = priorities
     return hints
+
+
+def _find_only_attempts(queue: Queue, pieces: Sequence[Piece]) -> Iterator[tuple[int, int]]:
+    """Yield (first offset, count) for the jobs that have a single attempt."""
+    may_be_default = 1 in (queue.options.max_failures, *(it.get("max_failures") for it in queue.task_options.values()))
+    for extent, span in pieces:
+        own = (extent.properties or {}).get("max_failures")
+        if own == 1 and not span.failures:
+            yield span.first, span.end - span.first
+        elif own is None and may_be_default and not span.failures:
+            yield from ((part.first, part.end - part.first) for part in find_last_attempts(queue, span))
 
 
 def _find_last_retries(queue: Queue, span: Span) -> Iterator[tuple[int, int, bool]]:

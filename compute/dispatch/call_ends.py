@@ -16,6 +16,7 @@ from ..protocol.job_errors import as_shared
 from .batch_sizes import BatchSizer
 from .pool_jobs import PoolJobs
 from .rank_load import Assignment
+from .shared_retries import SharedRetries
 from .verdicts import How, Sizing, Verdict, decide, have_all_failed
 
 log = logging.getLogger("penstock")
@@ -53,6 +54,7 @@ class CallEnds:
     def __init__(self, jobs: PoolJobs) -> None:
         self._jobs = jobs
         self._scheduler, self._in_flight = jobs.scheduler, jobs.in_flight
+        self._shared_retries = SharedRetries(jobs.source)
         self._logged_s = -math.inf
 
     def report(self, end: CallEnd) -> None:
@@ -105,7 +107,9 @@ class CallEnds:
 
     def _charge(self, chunk: Assignment, count: int, seconds: float) -> None:
         now_s, work_s = self._jobs.clock.now_s(), seconds * len(chunk.ranks)
-        self._jobs.shares.add(self._in_flight.group(chunk.batch).queue, count, work_s, now_s)
+        queue = self._in_flight.group(chunk.batch).queue
+        self._jobs.shares.add(queue, count, work_s, now_s)
+        self._jobs.next_lease.ended(queue, work_s / count)
         self._jobs.ahead.ended(work_s / count)
         self._jobs.renewals.note_call(chunk.ranks[0], self._scheduler.began_ms(chunk.chunk) / 1000, seconds, now_s)
 
@@ -137,6 +141,8 @@ class CallEnds:
             # MPI ranks that fail together may have just one job each, so that no rank has seen a whole list fail.
             if len(chunk.processes) > 1 and have_all_failed(faults, end.size):
                 faults = [*map(as_shared, faults)]
+        if group.batch_max and (faults or group.is_last):
+            self._shared_retries.note_call(group, end.size, faults)
         self._settle(end, end.seconds, end.results, faults)
 
     def _fail(self, end: CallEnd, seconds: float) -> None:
@@ -148,9 +154,17 @@ class CallEnds:
             self._jobs.requeue([chunk])
 
     def _settle(self, end: CallEnd, seconds: float, results: Sequence[bytes | None], faults: Sequence[Fault]) -> None:
+        group = self._in_flight.group(end.chunk.batch)
+        is_last_failure = group.is_last and group.batch_max and faults
+        if is_last_failure and (spared := self._choose_spared(end, faults)):
+            self._spare(end, spared, seconds, results, faults)
+            return
         culprits = [fault for fault in faults if fault.is_culprit]
         end.record()
-        self._scheduler.batches.note_end(end.chunk.chunk, end.size, bool(culprits))
+        if is_last_failure and not culprits:
+            self._scheduler.batches.note_last_failure(end.chunk.chunk, self._shared_retries.is_own(group, faults[0]))
+        else:
+            self._scheduler.batches.note_end(end.chunk.chunk, end.size, bool(culprits))
         self._scheduler.ended(end.chunk.chunk, end.size, seconds)
         undealt = self._in_flight.find_first_order(end.chunk.batch, end.first, end.size)
         messages = self._in_flight.settle(end.chunk.batch, end.first, end.size)
@@ -161,6 +175,33 @@ class CallEnds:
             by_job = dict(zip(map(id, messages), results, strict=True))
             messages, results = undealt, [by_job[id(message)] for message in undealt]
         self._jobs.settlement.settle(messages, results, faults, end.first)
+
+    def _choose_spared(self, end: CallEnd, faults: Sequence[Fault]) -> list[int]:
+        """Return the indexes of the last attempts whose failures do not count, because they have shared a call."""
+        group, is_cancelled = self._in_flight.group(end.chunk.batch), self._jobs.settlement.cancelled.holds
+        if end.chunk.is_alone:
+            return []
+        if end.how is How.RETURNED:
+            faults = [it for it in faults if it.is_of_task and not self._shared_retries.is_own(group, it)]
+        failed = (it.place for it in faults if not (it.interrupted or it.is_put_back or it.is_cancelled))
+        return [place for place in failed if not is_cancelled(group.messages[place])]
+
+    def _spare(
+        self, end: CallEnd, spared: list[int], seconds: float, results: Sequence[bytes | None], faults: Sequence[Fault]
+    ) -> None:
+        """Let the jobs at the indexes `spared` run again in halves, and settle the other jobs of the call."""
+        chunk, batch, in_flight = end.chunk.chunk, end.chunk.batch, self._in_flight
+        group = in_flight.group(batch)
+        again = group._replace(messages=[in_flight.settle(batch, place, 1)[0] for place in spared])
+        self._scheduler.search_among(chunk, in_flight.add(again), len(spared))
+        if left := in_flight.left(batch, end.first, end.size):
+            end.record()
+        self._scheduler.ended(chunk, end.size, seconds)
+        by_place = {fault.place: fault for fault in faults}
+        for first, size in left:
+            own = [by_place[place] for place in range(first, first + size) if place in by_place]
+            its = results[first - end.first : first - end.first + size]
+            self._jobs.settlement.settle(in_flight.settle(batch, first, size), its, own, first)
 
     def _note_failure(self, end: CallEnd, sizer: BatchSizer | None) -> None:
         """Learn from a batch whose jobs run again, and log its error, which no job records if they then succeed."""

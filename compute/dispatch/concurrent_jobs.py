@@ -17,11 +17,12 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from ...protocol.job_needs import NOTHING, Needs
-from ..protocol.frames import EndedJob, Fault, Frame, Jobs, Kind, unpack_ended
+from ..protocol.frames import EndedJob, Fault, Frame, Jobs, Kind, unpack, unpack_ended
 from ..protocol.job_errors import over_time
 from ..protocol.running_slots import CONCURRENT, Running
 from ..tasks.task import Task
 from .call_ends import CallEnd, CallEnds
+from .concurrent_load import Doubt
 from .in_flight import Call, Group
 from .pool_jobs import PoolJobs
 from .processes import Death
@@ -64,6 +65,10 @@ class ConcurrentJobs(DispatchStrategy):
 
     def ended(self, frame: Frame) -> None:
         ended, results, faults, runs = unpack_ended(frame.payload)
+        if (doubt := self._jobs.scheduler.doubts.get(frame.rank)) is not None:
+            for job, result in zip(ended, results, strict=True):
+                task = self._jobs.in_flight.group(job.batch).task
+                doubt.note_call(task, job.seconds * self._jobs.scheduler.concurrency[task], result is not None)
         for batch, run in runs:
             self._jobs.record(batch, run, (frame.rank,))
         if stuck := [(ended[fault.place], fault) for fault in faults if ended[fault.place].stuck_s]:
@@ -77,6 +82,17 @@ class ConcurrentJobs(DispatchStrategy):
             ended, results = [ended[place] for place in others], [results[place] for place in others]
         if ended:
             self._ends.report_concurrent(ended, results, faults)
+
+    def note_doubts(self, frame: Frame) -> None:
+        """Note the tasks whose last attempts a process refuses, and take back the jobs that it has just refused."""
+        doubts, tasks = self._jobs.scheduler.doubts, unpack(frame.payload)
+        if frame.chunk:
+            doubts.setdefault(frame.rank, Doubt(self._jobs.in_flight.group(frame.batch)._replace(messages=())))
+            self._jobs.scheduler.cut(frame.chunk, frame.first)
+        if tasks:
+            doubts[frame.rank].tasks = tasks
+        else:
+            del doubts[frame.rank]
 
     def running(self) -> Iterator[Call]:
         for chunk in self._chunks():

@@ -6,14 +6,25 @@ mixed with them: an ordinary job keeps the CPU busy, and would delay the jobs th
 Suspects are jobs that were running together in a worker process when it died. They run again in two halves, and a half
 is not mixed with other jobs. If the process dies again, that half is split again, until the crashing job runs alone.
 This takes about log2(n) rounds, whereas running each job alone would take n.
+
+A process that a failure may have broken is in **doubt** (`rank/recent_failures.py`). It gets no last attempts, and is
+replaced once it is idle. Meanwhile it goes on taking other jobs, because their success ends the doubt. Under a steady
+load, a broken process would never be idle. So after DOUBTED_CALLS calls it gets no more jobs, unless it has a job that
+runs much longer than those calls. It has to wait for that job in any case.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from math import ceil
+from typing import Final
+
+from .in_flight import Group
+
+DOUBTED_CALLS: Final = 3
+DRAIN_MIN_S: Final = 1.0
 
 
 @dataclass(slots=True)
@@ -22,6 +33,24 @@ class _Rank:
     suspects: int
     jobs: Counter[str] = field(default_factory=Counter)  # The number of running jobs, by task.
     is_closed: bool = False  # Whether the process takes no more jobs, and exits when these have finished.
+
+
+@dataclass(slots=True)
+class Doubt:
+    """A process refuses the last attempts of `tasks`. `group` has the first job that it refused."""
+
+    group: Group
+    tasks: Collection[str] = ()
+    calls: int = 0  # The number of calls that have ended since then, or since the latest success of these tasks.
+    longest_s: float = 0.0
+
+    def note_call(self, task: str, seconds: float, has_succeeded: bool) -> None:
+        self.calls = 0 if has_succeeded and task in self.tasks else self.calls + 1
+        self.longest_s = max(self.longest_s, seconds)
+
+    def should_drain(self, oldest_s: float) -> bool:
+        """Return whether the process should get no jobs. Its oldest job has been running for `oldest_s`."""
+        return self.calls >= DOUBTED_CALLS and oldest_s < max(DRAIN_MIN_S, 2 * self.longest_s)
 
 
 @dataclass(slots=True)

@@ -1,13 +1,17 @@
-"""Chooses the retries of a batch task that run alone.
+"""Keeps apart the jobs whose attempts must not depend on other jobs.
 
-- A **culprit** has made a whole call fail. Finding it takes a dozen failed calls, each of which may restart the MPI
-  ranks. If its retries joined new batches, it would be searched for again.
-- A job that has failed together with its whole list may be innocent, so its last attempt must not depend on other jobs.
+- A **culprit** has made a whole call of a batch task fail. Finding it takes a dozen failed calls, each of which may
+  restart the MPI ranks. If its retries joined new batches, it would be searched for again. So they run alone.
+- Jobs that have failed together with their whole list may be innocent. They share their last attempts only with each
+  other, and `shared_retries.py` decides whether a failure counts there.
+- The last attempts of a concurrent task get their own chunks, which do not go to a process that may be broken.
 """
 
 from __future__ import annotations
 
 from collections import OrderedDict, deque
+from itertools import groupby
+from operator import itemgetter
 from typing import Any, Final
 
 from .in_flight import Group
@@ -35,7 +39,7 @@ class Culprits:
             self._earlier.popitem(last=False)
 
     def separate(self, group: Group) -> list[Group]:
-        """Return a group with the jobs that run alone and a group with all other jobs, unless they are empty."""
+        """Return groups with the jobs that run alone, the last attempts and all other jobs, unless they are empty."""
         if not group.batch_max:
             return [group]
         last = self._source.find_last_retries(group.messages)
@@ -44,12 +48,24 @@ class Culprits:
         metadata = self._source.metadata_of(group.messages)
         if not any(failures for *_, failures in metadata.spans):
             return [group]
-        single, others = [], []
+        single, shared, others = [], [], []
         for message, job in zip(group.messages, metadata.each(), strict=True):
             known = self._earlier if job.offset in last else self._latest
-            if last.get(job.offset) or (job.failures and (job.queue, job.offset) in known):
+            if job.failures and (job.queue, job.offset) in known:
                 single.append(message)
+            elif last.get(job.offset):
+                shared.append(message)
             else:
                 others.append(message)
-        groups = group._replace(messages=single, is_single=True), group._replace(messages=others)
-        return [each for each in groups if each.messages]
+        apart = group._replace(messages=single, is_single=True), group._replace(messages=shared, is_last=True)
+        return [each for each in (*apart, group._replace(messages=others)) if each.messages]
+
+    def separate_concurrent(self, group: Group) -> list[Group]:
+        """Cut a group of concurrent jobs wherever last attempts begin or end. The jobs keep their order."""
+        last, only = self._source.find_last_retries(group.messages), self._source.find_only_attempts(group.messages)
+        if not (last or only):
+            return [group]
+        jobs = self._source.metadata_of(group.messages).each()
+        are_last = (job.offset in (last if job.failures else only) for job in jobs)
+        parts = groupby(zip(are_last, group.messages, strict=True), itemgetter(0))
+        return [group._replace(messages=[each for _, each in part], is_last=is_last) for is_last, part in parts]

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections import Counter
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import takewhile
 
 from ..tasks.ending import Ending
 
@@ -19,6 +21,7 @@ FEW_JOBS, BRIEF_S = 2, 0.003
 HALF_LIFE_S = 600.0
 RECENT_S = 30.0  # A queue counts as having work for this long after its latest job.
 FIRST_S = 1.0  # The assumed run time of a job until the first job from its queue has finished.
+CHANCES = 2  # The first lease that passes over a queue may have been requested in an earlier order.
 MARGIN = 1.2  # A job is assumed to take up to this multiple of its task's longest run so far.
 
 
@@ -91,6 +94,10 @@ class QueueShares:
         self._latest_s = dict.fromkeys(weights, -math.inf)
         self._faded_s = 0.0  # When the totals in `_used_s` were last scaled down so that old usage counts less.
 
+    @property
+    def queues(self) -> Collection[str]:
+        return self._weights.keys()
+
     def add(self, queue: str, jobs: int, seconds: float, now_s: float) -> None:
         """Record that `jobs` jobs from this queue used a total of `seconds` of rank time."""
         factor = 0.5 ** ((now_s - self._faded_s) / HALF_LIFE_S)
@@ -111,6 +118,48 @@ class QueueShares:
             return (self._used_s[queue] + held.get(queue, 0) * self._seconds_each[queue]) / self._weights[queue]
 
         return sorted(self._weights, key=use)
+
+
+class NextLease:
+    """Sizes a lease by the run times of its own queue, while several queues have work.
+
+    A request names all queues, but only one number of jobs. A number that suits a fast queue would take so many jobs of
+    a slow queue that most of them had to be returned. So the pool predicts which queue will answer.
+    """
+
+    def __init__(self, queues: Collection[str]) -> None:
+        self._seconds_each: dict[str, float] = {}
+        # How often each queue may be passed over before it counts as empty.
+        self._chances = Counter(dict.fromkeys(queues, CHANCES))
+        self.untried = {*queues}  # These queues have neither delivered jobs nor been found empty.
+
+    def ended(self, queue: str, seconds_each: float) -> None:
+        """Update the average run time of a queue's jobs."""
+        self._seconds_each[queue] = (self._seconds_each.get(queue, seconds_each) + seconds_each) / 2
+
+    def note_lease(self, queue: str, order: Sequence[str], has_more: bool) -> None:
+        """Note that a request for the queues in `order` has brought jobs of `queue`."""
+        self._chances.subtract(takewhile(queue.__ne__, order))
+        self._chances[queue] = CHANCES if has_more else 0
+        if self.untried:
+            self.untried = {each for each in self.untried if each != queue and self._chances[each] > 0}
+
+    def note_return(self, queue: str) -> None:
+        """Note that the pool has returned jobs to a queue, which is therefore not empty."""
+        self._chances[queue] = CHANCES
+
+    def find_queue(self, order: Sequence[str]) -> str | None:
+        """Return the first of these queues that is known to have jobs, or None."""
+        return next((queue for queue in order if self._chances[queue] > 0), None)
+
+    def count_ahead(self, queue: str, held: Mapping[str, int], ranks: int) -> tuple[int, int]:
+        """Return how many jobs of `queue` the pool may lease in advance: now, and if it held no jobs.
+
+        `held` counts the pool's jobs by queue.
+        """
+        held_s = sum(count * min(self._seconds_each.get(each, FIRST_S), AHEAD_S) for each, count in held.items())
+        ahead_s, each_s = AHEAD_S * ranks, max(self._seconds_each.get(queue, FIRST_S), 1e-9)
+        return int(max(0.0, ahead_s - held_s) / each_s), int(ahead_s / each_s)
 
 
 class TimeLeft:

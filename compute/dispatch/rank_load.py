@@ -33,6 +33,11 @@ class Assignment(NamedTuple):
         return self.ranks[:: self.each]
 
     @property
+    def is_alone(self) -> bool:
+        """Return whether each job has a call of its own, even in a batch task."""
+        return self.single or self.size == 1
+
+    @property
     def jobs_each(self) -> int:
         """Return the most jobs that one process gets."""
         return ceil(self.size / len(self.processes))

@@ -29,6 +29,7 @@ class _Account:
     repaid_s: deque[float] = field(default_factory=lambda: deque([0.0] * UNPAID_MAX, maxlen=UNPAID_MAX))
     counted_s: float = 0.0  # The end of the latest replacement. Time in which replacements overlap counts once.
     warned_s: float = -math.inf
+    excused: set[int] = field(default_factory=set)  # The ranks that have had their free replacement.
 
 
 @dataclass(slots=True)
@@ -67,11 +68,18 @@ class Renewals:
             )
         return left_s <= 0
 
-    def begin(self, group: Group, rank: int, now_s: float) -> None:
-        """Start timing the replacement of a rank's process. It counts at once, with the least possible cost."""
+    def begin(self, group: Group, rank: int, now_s: float, is_after_sharing: bool = False) -> None:
+        """Start timing the replacement of a rank's process. It counts at once, with the least possible cost.
+
+        Shared last attempts can break more processes than single ones. That must not use up the replacements that
+        save jobs, so the first such replacement of each rank is free.
+        """
         if earlier := self._by_rank.get(rank):  # A process may ask before it has reported its first call.
             self.note_call(rank, earlier.drained_s, 0.0, now_s)
         account = self._accounts[group.queue, group.task]
+        if is_after_sharing and rank not in account.excused:
+            account.excused.add(rank)
+            return
         account.repaid_s.append(max(now_s, account.repaid_s[-1]) + COST_MIN_S / TIME_SHARE)
         self._by_rank[rank] = _Replacement(group.queue, account, now_s, now_s)
 

@@ -16,8 +16,6 @@ import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 
-from .mpi_files import unlink_lone_segment
-
 log = logging.getLogger("penstock")
 
 # Matches the variables through which launchers identify a rank. Similar variables that users set are kept, such as
@@ -90,7 +88,7 @@ class LoneMpi:
             if not getattr(mpi, "Is_initialized", bool)():
                 return False
             self._has_started = True
-            unlink_lone_segment()
+            _unlink_segment()
         # Open MPI may show a message only to the second probe.
         return is_finalized() or any(comm.Iprobe() for comm in (mpi.COMM_WORLD, mpi.COMM_SELF, mpi.COMM_WORLD))
 
@@ -112,7 +110,7 @@ class LoneMpi:
                 os.environ.pop(name, None)
             if _MODULE in sys.modules:
                 _unset_variables_of_mpi()
-                unlink_lone_segment()
+                _unlink_segment()
             os.environ.update(hidden)
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> None:
@@ -140,6 +138,12 @@ def _try_in_child() -> str:
         return f"it did not start within {TRIAL_S:g} s"
     lines = re.findall(r"(?m)^(?!Traceback| ).*[A-Za-z].*", done.stderr.decode(errors="replace"))
     return "" if done.returncode == 0 else next(iter(lines), f"exit code {done.returncode}")
+
+
+def _unlink_segment() -> None:
+    from .mpi_files import unlink_lone_segment  # Most workers never import MPI.
+
+    unlink_lone_segment()
 
 
 def _unset_variables_of_mpi() -> None:

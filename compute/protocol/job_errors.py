@@ -7,16 +7,19 @@ import os
 import signal
 import socket
 import traceback
+import zlib
 from collections.abc import Iterable, Mapping
 from itertools import takewhile
 from pathlib import Path
 from types import FrameType, MappingProxyType, TracebackType
+from typing import NamedTuple
 
 from ...client.jobs.commands import OUTPUT_MAX
 from ...client.types.job_errors import HOST_KEY, MESSAGE_MAX, arguments_of, fitted, pickle_of, shortened, words_of
 from ...common.errors import CommandFailed, PenstockError
 from ...protocol.refusal_texts import SHARED_CALL
 from ..calls.import_faults import missing_module_hint
+from ..tasks.job_metadata import JobMetadata
 from .frames import Fault, pack, unpack
 
 LOG_FILE = "PENSTOCK_NODE_LOG"  # This variable names the file that has the output of a pool and of its subprocesses.
@@ -100,6 +103,22 @@ def as_shared(fault: Fault) -> Fault:
     """Return a copy of a job's failure that says that all jobs of its list have failed."""
     fields = unpack(fault.error)
     return fault._replace(error=pack(fields | {"message": fields["message"].removesuffix(SHARED_CALL) + SHARED_CALL}))
+
+
+class Failure(NamedTuple):
+    """A job and its error. `checksum` covers the error's type and message, and the job's submission time."""
+
+    queue: str
+    offset: int
+    checksum: int
+
+
+def identify_failure(job: JobMetadata, fault: Fault) -> Failure:
+    """Return a value that is equal whenever this job fails in the same way, in any process and with any other jobs."""
+    fields = unpack(fault.error)
+    # A queue that is created again repeats the offsets, but not the times.
+    parts = job.timestamp, fields["type"], fields["message"].removesuffix(SHARED_CALL)
+    return Failure(job.queue, job.offset, zlib.crc32(ascii(parts).encode()))
 
 
 def with_killed_ranks(error: bytes, stacks: Stacks) -> bytes:

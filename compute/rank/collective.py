@@ -81,7 +81,7 @@ class CollectiveMember:
             is_cancelled = self._link.reports.cancel_flags.holds(frame.batch, frame.first)
             faults = [calling.fault(frame.first, error, frame.rank, task, None if is_cancelled else job)]
         self._link.running = None
-        self._world.failures.note(name, job, faults or [b""], self._world.failures.count)
+        self._world.failures.note(name, (job,), faults or [b""], self._world.failures.count)
         seconds = time.perf_counter() - began
         # The supervisor fills in the times, because the clocks of the ranks' hosts may differ.
         payload = pack_results(results, faults, [Run(frame.first, 1, 0, 0, ALONE, None, *meter.used())])

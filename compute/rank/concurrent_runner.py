@@ -8,6 +8,9 @@ A coroutine that is cancelled or exceeds its time limit gets a CancelledError at
 then killed. If it has left a thread, or the handle of such a subprocess, the process takes no more jobs, and exits once
 its other jobs have finished.
 
+If a failure may have broken the process, it refuses last attempts, and goes on with other jobs. A later success ends
+that doubt. Otherwise the supervisor replaces the process once it is idle (`dispatch/concurrent_load.py`).
+
 A job that runs in a thread cannot be cancelled, so it fails with the thread's stack trace, and the supervisor replaces
 the process (`stuck_s`). Before that, all jobs of the process are interrupted (`kill_notice.py`).
 """
@@ -34,7 +37,7 @@ from ...protocol.runs import IN_TURN, SHARED, Run
 from ..process.garbage import garbage
 from ..process.job_meter import MEASURED_S, meter, total_cpu_us, wall_us
 from ..process.worker_exit import kill_busy_executors
-from ..protocol.frames import BatchRuns, EndedJob, Fault, Frame, Kind, pack_ended, read, unpack_jobs
+from ..protocol.frames import BatchRuns, EndedJob, Fault, Frame, Kind, pack, pack_ended, read, unpack_jobs
 from ..protocol.job_errors import job_cancelled, over_time, pack_error, stack_of, with_stacks
 from ..tasks.current_job import Reporter, Running, unlogged
 from ..tasks.ending import Killed
@@ -58,7 +61,7 @@ class _Job(NamedTuple):
     body: bytes
     metadata: JobMetadata
     reporter: Reporter | None
-    is_last_retry: bool
+    is_last_attempt: bool
 
 
 class _Ended(NamedTuple):
@@ -117,6 +120,7 @@ class ConcurrentRunner:
         self._has_stuck_thread = False
         self._latest = Frame(Kind.CONCURRENT)  # The latest frame with jobs, without its payload.
         self._end = (math.inf, 0)  # The (chunk, job index) from which on jobs are left to other processes.
+        self._refused = 0  # The latest chunk with a refused job. Its remaining jobs are left to the supervisor too.
         self.is_spoiled = False  # Whether a stopped coroutine has left a thread or a dead subprocess handle behind.
         # One executor per task. Threads are reused, so they can keep connections open.
         self._threads: dict[str, ThreadPoolExecutor] = {}
@@ -173,8 +177,11 @@ class ConcurrentRunner:
         assert frame.kind is Kind.CONCURRENT, frame.kind
         jobs, loop = unpack_jobs(frame.payload), asyncio.get_running_loop()
         task, reporter = self._tasks[jobs.task], self._caller.reporter(frame.batch)
+        last = {*jobs.metadata.last}
+        if jobs.metadata.harmless:
+            self._caller.failures.learn(jobs.metadata.harmless)
         for place, (body, metadata) in enumerate(zip(jobs.bodies, jobs.metadata.each(), strict=True), frame.first):
-            job = _Job(task, frame, place, body, metadata, reporter, metadata.offset in jobs.metadata.last)
+            job = _Job(task, frame, place, body, metadata, reporter, metadata.offset in last)
             self._jobs.add(loop.create_task(self._run(job), context=self._calling.hooks.context.copy()))
         self._latest = frame._replace(payload=b"")
         if not self._count(frame.size):  # This process has reached its job or memory limit.
@@ -188,18 +195,25 @@ class ConcurrentRunner:
             self._caller.send_results(Frame(Kind.CLOSING, frame.chunk, frame.batch, place, rank=frame.rank))
 
     def _may_begin(self, job: _Job) -> bool:
-        if self._is_doomed() or (job.frame.chunk, job.place) >= self._end:
+        frame, failures = job.frame, self._caller.failures
+        if self._is_doomed() or (frame.chunk, job.place) >= self._end or frame.chunk == self._refused:
             return False
-        if job.is_last_retry and self._caller.renew_if_needed(job.frame, job.place, job.task, job.metadata):
-            self._close(job.frame, job.place)
+        if job.is_last_attempt and failures.refuse_concurrent(job.task.name, job.metadata):
+            self._refused = frame.chunk
+            self._send_doubts(Frame(Kind.DOUBTS, frame.chunk, frame.batch, job.place, rank=frame.rank))
             return False
         return True
+
+    def _send_doubts(self, frame: Frame) -> None:
+        self._caller.send_notice(frame._replace(payload=pack([*self._caller.failures.doubts])))
 
     async def _run(self, job: _Job) -> None:
         try:
             ended = await self._measure(job) if self._may_begin(job) else None
         except Killed:
             ended = None  # The supervisor decides what becomes of the job.
+        if self._caller.failures.doubts and self._caller.failures.end_doubts():
+            self._send_doubts(Frame(Kind.DOUBTS, rank=job.frame.rank))
         self._jobs.discard(_this_task())
         if not self._jobs and not self._idle.done():
             self._leave()
@@ -217,7 +231,7 @@ class ConcurrentRunner:
             before = self._caller.failures.count
             outcome = await self._await(job)
             if before or type(outcome) is Fault:
-                self._caller.failures.note(job.task.name, job.metadata, (outcome,), before)
+                self._caller.note_end(job.task.name, (job.metadata,), (outcome,), before)
         else:
             try:
                 outcome, stuck = await self._call_in_thread(job)

@@ -77,8 +77,10 @@ class CurrentJob:
         queue: The name of the job's queue.
         offset: The job's number in its queue.
         task: The name of the task.
-        attempt: The number of this attempt, starting at 1. It never falls, so it can serve as a fencing token. It
-            also rises when a busy pool returns the job without starting it, so the first run may have a higher number.
+        attempt: The number of times that the job has been delivered to a pool, starting at 1. It never falls, so it
+            can serve as a fencing token. It also rises when a busy pool returns the job without starting it, so the
+            first run may have a higher number.
+        failures: The number of earlier attempts that have failed, as `max_failures` counts them. It is 0 at first.
     """
 
     __slots__ = (
@@ -88,6 +90,7 @@ class CurrentJob:
         "_reporter",
         "_saved",
         "attempt",
+        "failures",
         "limit_s",
         "offset",
         "queue",
@@ -114,6 +117,7 @@ class CurrentJob:
         self.queue = metadata.queue
         self.offset = metadata.offset
         self.attempt = metadata.attempt
+        self.failures = metadata.failures
 
     @property
     def id(self) -> str:

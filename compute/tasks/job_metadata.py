@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from ...client.messages.delivery import Span
 
 Headers = Mapping[str, Any] | None
+Harmless = tuple[str, str, int, int]  # A task, and the fields of a `Failure` that has not harmed that task.
 
 
 def needs_of(headers: Headers) -> Needs:
@@ -43,14 +44,16 @@ class BatchMetadata(NamedTuple):
 
     `spans` is [(first offset, number of jobs, attempt, lease, published_ms, failures), ...]. Most jobs of a batch have
     consecutive offsets, so thousands of jobs need only a few bytes. `headers` has an entry for each job, or one entry
-    for all jobs, or is None if no job has headers. `last` has the offsets of the last retries that may ask for a new
-    process. It stays whole in `cut`, so that all ranks of an MPI batch know about them.
+    for all jobs, or is None if no job has headers. `last` has the offsets of the last attempts that may ask for a new
+    process, and `harmless` has failures that are no reason for one. Both stay whole in `cut`, so that all ranks of an
+    MPI batch know about them.
     """
 
     queue: str
     spans: Sequence[Span]
     headers: Sequence[Headers] | None = None
     last: Sequence[int] = ()
+    harmless: Sequence[Harmless] = ()
 
     def cut(self, first: int, end: int) -> BatchMetadata:
         """Return the metadata of the jobs from index `first` up to, but not including, index `end`."""
@@ -63,7 +66,7 @@ class BatchMetadata(NamedTuple):
             place += count
         is_shared = self.headers is None or len(self.headers) == 1
         headers = self.headers if is_shared else (self.headers or [])[first:end]
-        return BatchMetadata(self.queue, spans, headers, self.last)
+        return BatchMetadata(self.queue, spans, headers, self.last, self.harmless)
 
     def with_needs(self, needs: Needs) -> BatchMetadata:
         """Return the metadata as if the jobs had been submitted with these needs."""

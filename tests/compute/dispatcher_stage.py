@@ -80,6 +80,9 @@ class FakeSource:
     def find_last_retries(self, messages):
         return {}
 
+    def find_only_attempts(self, messages):
+        return ()
+
     def priority_of(self, messages):
         return 0
 

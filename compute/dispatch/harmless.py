@@ -1,0 +1,38 @@
+"""Passes on to all ranks which failures a process has survived (see `rank/recent_failures.py`)."""
+
+from __future__ import annotations
+
+from collections import OrderedDict, deque
+from collections.abc import Iterable
+from typing import Final
+
+from ..tasks.job_metadata import BatchMetadata, Harmless
+from .leasing import IN_HAND_MAX
+
+EACH_MAX: Final = 8  # A job whose error differs each time must not fill the memory.
+LATEST_MAX: Final = 64
+
+
+class HarmlessFailures:
+    """The failures that the pool knows to be harmless. Each travels with the retries of its job."""
+
+    def __init__(self) -> None:
+        self._by_job: OrderedDict[tuple[str, int], list[Harmless]] = OrderedDict()
+        self._latest: deque[Harmless] = deque(maxlen=LATEST_MAX)
+
+    def add(self, found: Iterable[Harmless]) -> None:
+        for each in found:
+            _, queue, offset, _ = each
+            known = self._by_job.pop((queue, offset), [])
+            self._by_job[queue, offset] = known if each in known else [each, *known[: EACH_MAX - 1]]
+            self._latest.append(each)
+            if len(self._by_job) > IN_HAND_MAX:
+                self._by_job.popitem(last=False)
+
+    def list_for(self, jobs: BatchMetadata) -> list[Harmless]:
+        """Return what a process should know before it runs these jobs.
+
+        Last attempts also bring the latest findings, which may concern retries that the process has already run.
+        """
+        own = (each for job in jobs.each() if job.failures for each in self._by_job.get((job.queue, job.offset), ()))
+        return [*own, *self._latest] if jobs.last else [*own]

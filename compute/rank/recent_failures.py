@@ -1,0 +1,152 @@
+"""Decides whether an earlier failure may have broken this process, as some errors of a GPU do. It has no clock.
+
+A last attempt does not start in such a process, within the limits of `dispatch/renewals.py`. A failure is **harmless**
+for a task once a call of that task has begun afterwards and succeeded in the same process. The supervisor passes that
+knowledge on (`dispatch/harmless.py`), so that no process is replaced if the same job fails again in the same way.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections import OrderedDict, deque
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from itertools import islice
+from typing import Final, NamedTuple
+
+from ..protocol.frames import Fault, Jobs
+from ..protocol.job_errors import Failure, identify_failure
+from ..tasks.job_metadata import Harmless, JobMetadata
+
+FAILURES_MAX: Final = 16_384  # A failure that has been forgotten counts as harmful.
+ROUNDS_MAX: Final = 3
+
+
+class _Noted(NamedTuple):
+    failure: Failure | None  # This is None if a call of several jobs has raised an exception.
+    is_suspect: bool  # A failure is no suspect if its own call has also returned results.
+
+
+@dataclass(slots=True)
+class _Doubt:
+    number: int  # A round ends with the success of a call that began after the failure with this number.
+    is_of_retry: bool
+    rounds: int = 0
+
+
+class RecentFailures:
+    """The latest failures of this process. They are numbered, and `count` is the latest number. Thread-safe.
+
+    A concurrent worker goes on working after it has refused a last attempt, and is in **doubt** about that task until
+    a later call succeeds.
+    """
+
+    def __init__(self) -> None:
+        self.count = 0
+        self.has_call_failed = False  # Whether the call that ended last has failed all its jobs.
+        self.doubts: dict[str, _Doubt] = {}
+        self._noted: deque[_Noted] = deque(maxlen=FAILURES_MAX)
+        self._survived: dict[str, int] = {}  # For each task, the number of failures before its latest successful call.
+        self._excused: dict[str, int] = {}  # For each task, the failures up to this number need no further look.
+        self._harmless: OrderedDict[tuple[str, Failure | None], None] = OrderedDict()
+        self._found: list[Harmless] = []
+        self._lock = threading.RLock()
+
+    def note(self, task: str, jobs: Sequence[JobMetadata], outcomes: Sequence[bytes | Fault], before: int) -> bool:
+        """Note how a call has ended, and return whether `take_harmless` has news. `before` was `count` at its start.
+
+        `outcomes` has one item for each of the `jobs`, or else the single fault of the whole call.
+        """
+        has_faults = Fault in map(type, outcomes)
+        self.has_call_failed = has_faults and all(type(each) is Fault for each in outcomes)
+        if not has_faults and before <= self._survived.get(task, 0):
+            return False
+        faults = [(at, each) for at, each in enumerate(outcomes) if isinstance(each, Fault)] if has_faults else []
+        has_succeeded = len(faults) < len(outcomes)
+        with self._lock:
+            if has_succeeded and before > self._survived.get(task, 0):
+                self._note_survival(task, before)
+            for at, fault in faults:
+                if fault.is_of_task:
+                    failure = identify_failure(jobs[at], fault) if len(jobs) == len(outcomes) else None
+                    self._noted.append(_Noted(failure, not has_succeeded))
+                    self.count += 1
+            return bool(self._found)
+
+    def note_share(self, share: Jobs, size: int, outcomes: Sequence[bytes | Fault] | Fault) -> None:
+        """Note how this rank's share of an MPI batch of `size` jobs has ended. An exception names no job."""
+        if isinstance(outcomes, Fault):
+            self.note(share.task, [*share.metadata.each()] if size == 1 else (), [outcomes], self.count)
+        else:
+            self.note(
+                share.task, [*share.metadata.each()] if Fault in map(type, outcomes) else (), outcomes, self.count
+            )
+
+    def _note_survival(self, task: str, before: int) -> None:
+        survived = self._list_between(self._survived.get(task, 0), before)
+        found = [(task, *it.failure) for it in survived if it.failure and (task, it.failure) not in self._harmless]
+        self.learn(found)
+        self._found += found
+        self._survived[task] = before
+        self._excused[task] = max(before, self._excused.get(task, 0))
+
+    def learn(self, harmless: Iterable[Harmless]) -> None:
+        """Remember failures that this or another process has survived."""
+        with self._lock:
+            for task, *failure in harmless:
+                self._harmless[task, Failure._make(failure)] = None
+                if len(self._harmless) > FAILURES_MAX:
+                    self._harmless.popitem(last=False)
+
+    def take_harmless(self) -> list[Harmless]:
+        """Return the failures that this process has found to be harmless since the last call."""
+        with self._lock:
+            found, self._found = self._found, []
+        return found
+
+    def may_harm(self, task: str, queue: str = "", offset: int = 0) -> bool:
+        """Return whether another job than this one may have broken the process since the task last succeeded."""
+        with self._lock:
+            excused = self._excused.get(task, 0)
+            if excused < self.count - len(self._noted):
+                return True
+            for number, (failure, is_suspect) in enumerate(self._list_between(excused, self.count), excused + 1):
+                if is_suspect and (task, failure) not in self._harmless:
+                    if failure is None or (failure.queue, failure.offset) != (queue, offset):
+                        return True
+                elif self._excused.get(task, 0) == number - 1:
+                    self._excused[task] = number
+            return False
+
+    def _list_between(self, first: int, last: int) -> Iterable[_Noted]:
+        """Return the remembered failures after the number `first`, up to and including the number `last`."""
+        return reversed([*islice(reversed(self._noted), self.count - last, self.count - first)])
+
+    def refuse_concurrent(self, task: str, job: JobMetadata) -> bool:
+        """Return whether the last attempt of a concurrent job has to wait, and if so, be in doubt about its task.
+
+        A job with a single attempt waits only while a last retry is waiting too.
+        """
+        with self._lock:
+            if task not in self.doubts and (job.failures or self.doubts) and self.may_harm(task, job.queue, job.offset):
+                self.doubts[task] = _Doubt(self.count, job.failures > 0)
+            return task in self.doubts
+
+    def end_doubts(self) -> bool:
+        """End the doubts that later calls have disproved, and return whether there were any.
+
+        If bad jobs fail faster than good jobs succeed, there is always a newer failure. So a doubt also ends after
+        ROUNDS_MAX successful calls, each of which began after the one before had ended.
+        """
+        with self._lock:
+            before = len(self.doubts)
+            for task, doubt in [*self.doubts.items()]:
+                if self._survived.get(task, 0) >= doubt.number:
+                    doubt.number, doubt.rounds = self.count, doubt.rounds + 1
+                if doubt.rounds >= ROUNDS_MAX:
+                    self._excused[task] = self.count
+                if not self.may_harm(task):
+                    del self.doubts[task]
+            if not any(doubt.is_of_retry for doubt in self.doubts.values()):
+                self.doubts.clear()
+            return len(self.doubts) < before
