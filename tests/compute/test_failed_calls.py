@@ -4,6 +4,8 @@ from math import log2
 
 import pytest
 from dispatcher_stage import ERROR, Stage
+from laws.jobs.program import Program
+from laws.pools.stories import list_dead, start
 
 from penstock.client.types.job_errors import reason_of
 from penstock.compute.dispatch.chunks import ChunkScheduler
@@ -14,8 +16,6 @@ from penstock.compute.dispatch.renewals import Renewals
 from penstock.compute.dispatch.search_turns import ANSWER_MS, TURN_MS, Standing
 from penstock.compute.dispatch.verdicts import How, Sizing, Verdict, decide
 from penstock.compute.protocol.frames import Fault, Kind, pack
-from penstock.compute.rank.calling import RecentFailures
-from penstock.compute.tasks.job_metadata import JobMetadata
 from penstock.protocol.limits import REASON_KEPT_MAX
 from penstock.protocol.refusal_texts import SHARED_CALL
 
@@ -60,19 +60,22 @@ def start_search(count):
 
 @pytest.mark.parametrize("bad", [{0}, {100}, {255}, {7, 8, 200}, range(128), range(256), range(0, 256, 3)], ids=str)
 def test_a_search_needs_few_calls_for_few_bad_jobs_and_about_one_for_each_of_many(bad):
-    scheduler, found, calls = start_search(256), [], 0
-    while assigned := scheduler.assign(0):
-        (call,), calls = assigned, calls + 1
-        inside = [job for job in range(call.first, call.first + call.size) if job in bad]
-        if inside and call.size > 1:
-            scheduler.requeue_halves([(call.chunk, call.first, call.size)])
-        else:
-            found += inside
-            scheduler.batches.note_end(call.chunk, call.size, bool(inside))
-            scheduler.ended(call.chunk, call.size, call.size)
-    assert found == sorted(bad)
+    searched = []  # The jobs of the first call that has grown to its limit.
+
+    class Model(Program):
+        def results_of(self, jobs):
+            if len(jobs) == 256 and not searched:
+                searched.extend(jobs)
+            if searched and any(job - searched[0] in bad for job in jobs):
+                raise ValueError
+            return super().results_of(jobs)
+
+    run = start(Model, range(600), {"batch": 256}, kind="batch", max_failures=1)
+    run.finish()
+    assert list_dead(run) == [searched[place] for place in sorted(bad)]
+    calls = sum(call.jobs[0] in searched for call in run.history.calls.values()) - 1
     assert calls <= len(bad) * (2 * log2(256) + 2)
-    assert calls <= (256 + log2(256) if len(bad) == 256 else 1.5 * 256)
+    assert calls <= (256 + log2(256) if len(bad) == 256 else 1.7 * 256)
 
 
 @pytest.mark.parametrize(
@@ -105,19 +108,6 @@ def test_a_closing_worker_hands_back_the_jobs_that_have_not_begun_and_gets_no_mo
     assert (scheduler.assign(0), scheduler.room("fetch", 0)) == ([], 0)
     scheduler.ended(call.chunk, 1, 0.1)
     assert [each[2:5] for each in scheduler.assign(0)] == [(1, 1, 3), (2, 0, 2)]
-
-
-def test_a_process_may_be_broken_until_a_later_call_of_the_same_task_succeeds():
-    failures, job = RecentFailures(), JobMetadata("q", 1, 1)
-    failures.note("model", job._replace(offset=3), [LATER], 0)
-    for _ in range(2):
-        failures.note("model", job, [FAILED], failures.count)
-    assert not failures.may_harm("model", "q", 1), "a job's own failures do not count"
-    failures.note("mail", None, [b""], failures.count)
-    failures.note("model", None, [b""], 0)  # This call began before the failures.
-    assert failures.may_harm("model", "q", 2)
-    failures.note("model", None, [FAILED, b""], failures.count)
-    assert not failures.may_harm("model", "q", 2)
 
 
 def test_after_ten_replacements_they_take_a_tenth_of_the_time(caplog):

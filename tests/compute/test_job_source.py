@@ -124,3 +124,18 @@ def test_results_are_gathered_only_while_more_short_jobs_follow(tmp_path, end):
     assert stage.dispatcher.wait_s() <= GATHER_S
     end(stage)
     assert not stage.source.gathers
+
+
+@pytest.mark.parametrize("limit_of", ["job", "queue"])
+def test_a_pool_learns_which_jobs_have_a_single_attempt(limit_of):
+    with Broker() as broker:
+        client = broker.connect()
+        client.create_queue("work", max_failures=1 if limit_of == "queue" else 5)
+        client.submit_many("work", [{}] * 2, max_failures=3)
+        client.submit_many("work", [{}] * 2, **({"max_failures": 1} if limit_of == "job" else {}))
+        source = QueueSource(client, {"work": [None]}, "30s")
+        messages = source.take(4, 60)
+        assert source.find_only_attempts(messages) == {2, 3}
+        del messages[0]._delivery._reply["once"]  # An older broker does not send this key.
+        assert source.find_only_attempts(messages) == {0, 1, 2, 3}
+        source.close()

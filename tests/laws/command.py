@@ -22,6 +22,7 @@ from pathlib import Path
 
 from .jobs import plan as job_plan
 from .jobs import run as job_run
+from .pools import run as pool_run
 from .releases import release, rounds
 from .services import plan as service_plan
 from .services import run as service_run
@@ -36,6 +37,10 @@ def play_jobs(plan, directory: Path, options: argparse.Namespace) -> dict[str, l
         return job_run.play(plan, stage)
 
 
+def play_pools(plan, directory: Path, options: argparse.Namespace) -> dict[str, list[str]]:
+    return pool_run.play(plan, options.bug, directory / "calls.log" if options.keep else None)
+
+
 def play_service(plan, directory: Path, options: argparse.Namespace) -> dict[str, list[str]]:
     broken = service_run.play(plan, options.bug, directory / "story.log" if options.keep else None)
     if options.reduce:
@@ -45,7 +50,11 @@ def play_service(plan, directory: Path, options: argparse.Namespace) -> dict[str
 
 
 # A subject has a function that draws a plan, and one that plays it and returns the violations by law.
-SUBJECTS = {"jobs": (job_plan.draw, play_jobs), "services": (service_plan.draw, play_service)}
+SUBJECTS = {
+    "jobs": (job_plan.draw_real, play_jobs),
+    "pools": (job_plan.draw_simulated, play_pools),
+    "services": (service_plan.draw, play_service),
+}
 
 
 def prepare_process() -> None:
@@ -160,7 +169,8 @@ def report_findings(plan, findings: dict, version: tuple[int, ...], options: arg
 def main() -> int:
     parser = make_parser()
     options = parser.parse_args()
-    for name in ["reduce"] if options.subject == "jobs" else ["patience", "broker_python", "pool_python"]:
+    of_real = ["patience", "broker_python", "pool_python"]
+    for name in {"jobs": ["reduce"], "pools": ["reduce", "against", *of_real], "services": of_real}[options.subject]:
         if getattr(options, name) != parser.get_default(name):
             parser.error(f"--{name.replace('_', '-')} does not apply to {options.subject}")
     if options.against and (options.reduce or {options.broker_python, options.pool_python} != {sys.executable}):

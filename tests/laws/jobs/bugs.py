@@ -7,6 +7,7 @@ from contextlib import suppress
 
 from sim.planting import PlantedBug
 
+DISPATCH = "penstock.compute.dispatch"
 SOURCE = "penstock.compute.pool.queue_source.QueueSource"
 leased = []
 
@@ -44,6 +45,27 @@ def spare_children(right, pid, number=signal.SIGKILL):
         os.kill(pid, number)
 
 
+def ignore_news(right, harmless, found):
+    pass
+
+
+def run_last_attempts_alone(right, culprits, group):
+    return [each._replace(is_single=each.is_single or each.is_last) for each in right(culprits, group)]
+
+
+def repeat_whole_list(right, how, jobs, faults, seconds, sizing):
+    verdict = right(how, jobs, faults, seconds, sizing)
+    return type(verdict).HALVE if faults and jobs > 1 else verdict
+
+
+def predict_nothing(right, next_lease, order):
+    return None
+
+
+def always_drain(right, doubt, oldest_s):
+    return True
+
+
 def bug(name, wrong):
     return PlantedBug(name, rule=0, feature="", wrong=wrong)
 
@@ -61,3 +83,12 @@ GONE = bug(
         "penstock.common.system.linux.take_group_along": lambda right: None,
     },
 )
+STARTS = bug(
+    "no other process learns of a harmless failure", {f"{DISPATCH}.harmless.HarmlessFailures.add": ignore_news}
+)
+CALLS = bug("each last attempt runs alone", {f"{DISPATCH}.culprits.Culprits.separate": run_last_attempts_alone})
+RUNS = bug("a returned error repeats its whole list", {f"{DISPATCH}.verdicts.decide": repeat_whole_list})
+LEASES = bug(
+    "one estimate sizes the leases of all queues", {f"{DISPATCH}.leasing.NextLease.find_queue": predict_nothing}
+)
+SLOTS = bug("a worker in doubt gets no jobs", {f"{DISPATCH}.concurrent_load.Doubt.should_drain": always_drain})

@@ -3,6 +3,7 @@
 from .plan import CHOICES, Plan
 
 SEEDS = (1, 5, 15, 29, 39, 79, 115, 180, 191, 294, 388, 393, 447, 609, 660, 1047, 861104186)
+EVERYDAY_SEEDS = (51, 73, 90, 119)  # A long download, a slow second queue, bad inputs and an outage.
 
 WANTED = [
     *({part: choice} for part, choices in CHOICES.items() for choice in choices),

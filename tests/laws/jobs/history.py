@@ -4,7 +4,7 @@ from collections import defaultdict
 from dataclasses import dataclass, field
 from math import inf
 
-from .plan import NEWCOMER, RANKS, Plan
+from .plan import NEWCOMER, Plan
 
 
 @dataclass
@@ -86,15 +86,32 @@ class History:
     def in_process(self, pid: int) -> list[Call]:
         return [call for call in self.calls.values() if call.pid == pid]
 
+    def is_of_main_task(self, call: Call) -> bool:
+        first = call.shared[0] if call.shared else 0
+        return first >= 0 or (first == NEWCOMER and self.plan.sharing != "queue")
+
+    def of_main_task(self) -> list[Call]:
+        return [*filter(self.is_of_main_task, self.calls.values())]
+
     def in_pool(self, pool: str) -> list[Call]:
         """Return a pool's calls of the main task."""
-        calls = [call for call in self.calls.values() if call.pool == pool]
-        return [call for call in calls if self.plan.sharing != "queue" or min(call.shared, default=0) >= 0]
+        return [call for call in self.of_main_task() if call.pool == pool]
+
+    def has_finished(self) -> bool:
+        """Return whether all jobs have an outcome. If most jobs are bad, one of them is enough."""
+        plan = self.plan
+        left = {*range(0 if plan.sharing == "keys" else NEWCOMER, plan.count), *plan.slow_jobs} - self.outcomes.keys()
+        return not left or (plan.spread in ("all", "tail") and left < plan.bad_set)
+
+    def is_newcomer_due(self) -> bool:
+        """Return whether the newcomer should be submitted now, because the trouble has begun."""
+        is_pending = self.plan.sharing != "keys" and self.newcomer_at == inf
+        return is_pending and any(self.calls_of[job] or job in self.outcomes for job in self.plan.bad)
 
     def last_call(self, job: int) -> list[Call]:
         """Return each rank's part of a job's latest call."""
         parts = [call for call in self.calls.values() if job in call.shared]
-        return parts[-RANKS:] if self.plan.is_mpi else parts[-1:]
+        return parts[-self.plan.ranks :] if self.plan.is_mpi else parts[-1:]
 
     def failures_of(self, job: int) -> int:
         """Return how many attempts of a job had a call that failed it. The log does not show if each has counted."""

@@ -1,10 +1,11 @@
-"""The six laws. Each yields its violations, and holds at every moment of a run."""
+"""The six laws about outcomes. Each yields its violations, and holds at every moment of a run."""
 
 from collections.abc import Iterator
 from math import inf, log2
 
+from .costs import COST_LAWS
 from .history import Call, History, Outcome
-from .plan import NEWCOMER, RANKS
+from .plan import NEWCOMER
 from .waits import start_times
 
 FREE_REPLACEMENTS = 10
@@ -60,8 +61,8 @@ def _may_meet_broken_process(history: History, call: Call) -> bool:
     spoiled = {(*each.shared,) for each in earlier if each.raised} if plan.is_mpi else set()
     if not any(each.done and each.over < call.start and (*each.shared,) not in spoiled for each in earlier):
         return True
-    new_processes = len({each.pid for each in earlier}) - RANKS
-    if new_processes >= FREE_REPLACEMENTS * (RANKS if plan.is_mpi else 1):
+    new_processes = len({each.pid for each in earlier}) - plan.ranks
+    if new_processes >= FREE_REPLACEMENTS * (plan.ranks if plan.is_mpi else 1):
         return True
     known = min(each.over for each in history.in_process(call.pid) if any(map(plan.must_die, each.jobs)))
     return plan.concurrency > 1 and call.start < known + (THREAD_LAG_S if plan.kind == "threads" else 0)
@@ -74,9 +75,10 @@ def busy(history: History) -> Iterator[str]:
     - A host on which a job has failed may leave it to a busy, drained or killed host for 5, 20 and then 80 seconds.
       Before the last attempt, there is no limit.
     - A pool that has failed ten jobs in a row while another host succeeded may pause for as long as it has failed.
-    - A worker that is being replaced has no room until its running jobs have finished. That is a worker in which a
-      stopped attempt has left a thread or an executor's call, or which has failed a job while another job waits for its
-      last retry.
+    - A worker in which a stopped attempt has left a thread or an executor's call has no room until its running jobs
+      have finished.
+    - The only rank of a pool takes no more concurrent jobs while a job of another task is waiting for it.
+    - A concurrent worker that has failed a job has no room for last retries, until a later call has succeeded there.
     """
     since = history.now - history.patience_s
     if history.changed < since and (due := [job for job, at in start_times(history).items() if at < since]):
@@ -89,8 +91,9 @@ def turn(history: History) -> Iterator[str]:
     Until it starts, each rank may start four calls, and one second of further work. This counts work, not time.
     """
     plan, until = history.plan, min((call.start for call in history.calls_of[NEWCOMER]), default=inf)
-    slots = RANKS * plan.pools * plan.concurrency
-    ahead = sorted(call.work_s for call in history.calls.values() if history.newcomer_at < call.start < until)
+    slots = plan.ranks * plan.pools * plan.concurrency
+    working = (call for call in history.of_main_task() if call.raised != "BrokenProcess")  # Those calls raise at once.
+    ahead = sorted(call.work_s for call in working if history.newcomer_at < call.start < until)
     if sum(ahead[: -4 * slots]) > slots:
         yield f"{len(ahead)} calls with {sum(ahead):.1f} s of work started ahead of a newcomer ({plan.sharing})"
 
@@ -112,11 +115,13 @@ def bounded(history: History) -> Iterator[str]:
 
     A crash adds a call, since it loses the results of the last few milliseconds. So does the replacement of a worker
     in which a cancelled job did not stop. If a call or a process that the job shared has failed, a search may add
-    2 + log2(jobs) calls for each attempt of a bad job, and for one more.
+    2 + log2(jobs) calls for each attempt of a bad job, and for one more. Jobs whose errors were returned may have
+    failed together, so a search may repeat their last attempt.
     """
     plan = history.plan
     is_shared = plan.is_batch or (plan.concurrency > 1 and plan.trouble in ("crash", "hang"))
-    may_search = is_shared and plan.trouble != "none" and (plan.trouble, plan.spread) != ("return_error", "few")
+    is_returned = plan.trouble == "return_error" and plan.spread not in ("all", "tail")
+    may_search = is_shared and plan.trouble != "none" and not is_returned
     extra = (plan.event in ("kill", "stop")) + (plan.trouble == "crash")
     if may_search:
         extra += (plan.max_failures + 1) * (2 + log2(plan.count))
@@ -126,7 +131,9 @@ def bounded(history: History) -> Iterator[str]:
         if len(calls) <= 1 + extra:
             continue
         needed = plan.max_failures if plan.must_die(job) or plan.trouble == "break" else 1
-        needed += job in plan.bad and plan.trouble in ("passing", "later")
+        needed += plan.trouble == "outage" or (job in plan.bad_set and plan.trouble in ("passing", "later"))
+        if plan.trouble == "return_error" and plan.must_die(job):
+            needed += 1 + log2(len(plan.bad))
         if len(calls) > needed + extra + len(replaced & {call.pid for call in calls}):
             yield f"job {job} was called {len(calls)} times"
 
@@ -154,6 +161,8 @@ def gone(history: History) -> Iterator[str]:
 LAWS = (alone, busy, turn, order, bounded, gone)
 
 
-def judge(history: History, laws=LAWS) -> dict[str, list[str]]:
-    """Return the violations of each law that is broken."""
+def judge(history: History, laws=None) -> dict[str, list[str]]:
+    """Return the violations of each law that is broken. By default, costs are judged once all jobs have finished."""
+    if laws is None:
+        laws = LAWS + COST_LAWS if history.has_finished() else LAWS
     return {law.__name__: found for law in laws if (found := [*law(history)])}

@@ -17,12 +17,11 @@ import penstock
 from ..stage import START_S, Stage, is_alive
 from .history import History, Outcome, Pool
 from .laws import EXIT_BEATS, busy, judge
-from .plan import BEAT_S, EARLIER, LONG_LIMIT_S, NEWCOMER, RANKS, Plan
-from .waits import HOST_WAITS_S, start_times
+from .plan import BEAT_S, EARLIER, LONG_LIMIT_S, NEWCOMER, SLOW_S, Plan
+from .waits import is_quiet
 
 STEP_S = 0.05
 JUDGE_S = 0.5  # The laws are checked this often.
-QUIET_S = 0.3
 RUN_S = 240  # This only ends a run that would never finish.
 SHORT_LEASE_S = 3  # The jobs of a killed pool come back after this time.
 
@@ -49,7 +48,7 @@ def _running(plan: Plan, stage: Stage) -> Iterator["Run"]:
     stage.start_broker()
     with (
         (stage.directory / "calls.jsonl").open("w+b") as log,
-        ThreadPoolExecutor(2) as threads,  # Closing the client ends their waits.
+        ThreadPoolExecutor(3) as threads,  # Closing the client ends their waits.
         penstock.connect(stage.endpoint, retry_for=START_S) as client,
     ):
         run = Run(plan, stage, client, log, threads)
@@ -90,6 +89,9 @@ class Run:
         if plan.sharing == "queue":  # The second queue has been used too, so failing calls must be charged to lose.
             seconds = 2.5 if (plan.trouble, plan.spread) == ("hang", "all") else 0.5
             self._client.submit("other", {"n": EARLIER, "seconds": seconds}).result(START_S)
+        if plan.slow:
+            slow = self._client.submit_many("slow", [{"n": job, "seconds": SLOW_S} for job in reversed(plan.slow_jobs)])
+            self._collectors.append(self._threads.submit(self._collect, [*slow], plan.slow_jobs[-1]))
         for options, jobs in groupby(range(plan.count), self._options_of):
             self._jobs += self._client.submit_many("work", [{"n": job} for job in jobs], **options)
         self._collectors.append(self._threads.submit(self._collect, self._jobs, 0))
@@ -100,7 +102,7 @@ class Run:
         while history.now < deadline:
             self._stage.sleep(STEP_S)
             self._observe()
-            if self._has_finished():
+            if history.has_finished():
                 finished = min(finished, history.now)
                 if not self._has_children() or history.now > finished + 2 * EXIT_BEATS * BEAT_S:
                     return check(history)
@@ -126,7 +128,7 @@ class Run:
             host = f"host{len(pools) % self._plan.hosts}"
             lease_s = SHORT_LEASE_S if self._plan.event == "kill" and not pools else 30
             pools[name] = Pool(host)
-            command = f"pool start --tasks laws.jobs.tasks --ranks {RANKS} --name {name} --lease {lease_s}s"
+            command = f"pool start --tasks laws.jobs.tasks --ranks {self._plan.ranks} --name {name} --lease {lease_s}s"
             arguments = [*command.split(), "--grace", "1s", "--cancel-grace", "1s"]
             shown_host = host if self._plan.hosts > 1 else ""
             self._stage.start(name, self._stage.setup.pool_python, arguments, LAWS_POOL=name, LAWS_HOST=shown_host)
@@ -160,12 +162,6 @@ class Run:
         for line in lines:
             history.add(**json.loads(line))
 
-    def _has_finished(self) -> bool:
-        """Return whether all jobs have an outcome. Of many bad jobs, one is enough."""
-        plan, finished = self._plan, self.history.outcomes.keys()
-        left = {*range(0 if plan.sharing == "keys" else NEWCOMER, plan.count)} - finished
-        return not left or (plan.spread != "few" and left < {*plan.bad})
-
     def _has_children(self) -> bool:
         return any(call.beats[-1] > self.history.now - 1 for call in self.history.calls.values() if call.beats)
 
@@ -178,8 +174,7 @@ class Run:
             self._is_event_pending = False
             self._cause_event()
             history.changed = monotonic()
-        is_newcomer_pending = plan.sharing != "keys" and history.newcomer_at == inf
-        if is_newcomer_pending and any(history.calls_of[job] or job in history.outcomes for job in plan.bad):
+        if history.is_newcomer_due():
             options = {"priority": {"priority": 9}, "tenant": {"tenant": "small"}}.get(plan.sharing, {})
             job = self._client.submit("other" if plan.sharing == "queue" else "work", {"n": NEWCOMER}, **options)
             history.newcomer_at = history.changed = monotonic()
@@ -209,8 +204,7 @@ class Run:
     def _end_long_waits(self) -> None:
         """If no job has to start soon, let the straggler finish, or stop a drained pool that retries may wait for."""
         plan, history = self._plan, self.history
-        soon = history.now + plan.retry_delay + HOST_WAITS_S[0]
-        if history.now - history.changed < QUIET_S or any(at < soon for at in start_times(history).values()):
+        if not is_quiet(history):
             return
         if any(plan.straggler in call.jobs for call in history.running()):
             (self._stage.directory / "release").touch()

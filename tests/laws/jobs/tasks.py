@@ -15,14 +15,14 @@ from weakref import WeakSet
 
 import penstock
 
-from .plan import BEAT_S, KINDS, LATER_S, Plan
+from .plan import BEAT_S, OUTAGE_S, Plan
+from .program import Program
 
 PLAN = Plan(**json.loads(Path("plan.json").read_text()))
 LOG = os.open("calls.jsonl", os.O_WRONLY | os.O_APPEND)
 HANG_S = 300
 call_numbers = count()
 device = WeakSet()
-is_broken = False
 Path(f"pool-{penstock.__version__}").touch()  # This shows which release the workers have imported.
 
 # Processes are often replaced, so they import only what their plan needs.
@@ -72,15 +72,6 @@ def logged(jobs, shared, work_s):
     write(call, end=time.monotonic(), done=done)
 
 
-class BrokenProcess(Exception):
-    """An earlier call has made this process unusable."""
-
-
-def check_process():
-    if is_broken:
-        raise BrokenProcess
-
-
 def beat(call):
     for _ in range(int(HANG_S / BEAT_S)):
         write(call, beat=time.monotonic())
@@ -97,21 +88,9 @@ def shared_executor():
     return ProcessPoolExecutor(2, get_context("fork"))
 
 
-def hangs(jobs):
-    return PLAN.trouble == "hang" and any(job in PLAN.bad for job in jobs)
-
-
-def cost_of(jobs):
-    return sum(0.06 if job % 7 == 0 else 0.004 for job in jobs) if PLAN.cost == "uneven" else 0.06
-
-
-def work_of(jobs):
-    return PLAN.time_limit if hangs(jobs) else cost_of(jobs)
-
-
 def waits_of(jobs):
     """Yield the sleeps that stand for the work of a call."""
-    yield cost_of(jobs)
+    yield PROGRAM.cost_of(jobs)
     while PLAN.straggler in jobs and not os.path.exists("release"):
         yield BEAT_S
 
@@ -124,43 +103,31 @@ def mark_seen(jobs):
     return bool(new)
 
 
+def is_away(begins):
+    """Return whether the outage is going on. The time of a file says when it began."""
+    path = Path("outage")
+    if begins and not path.exists():
+        path.touch()
+    return path.exists() and time.time() < path.stat().st_mtime + OUTAGE_S
+
+
+PROGRAM = Program(PLAN, mark_seen, is_away)
+
+
 def results_of(jobs):
-    """Return the results of a call, or cause the plan's trouble."""
-    global is_broken
-    bad, is_large = [job for job in jobs if job in PLAN.bad], len(jobs) > PLAN.size_max
-    match PLAN.trouble:
-        case "raise" if bad:
-            raise ValueError("a bad job")
-        case "break" if bad:
-            is_broken = True
-            raise ValueError("a bad job has broken the process")
-        case "crash" if bad:
-            os._exit(3)
-        case "passing" if mark_seen(bad):
-            raise ValueError("a passing error")
-        case "later" if mark_seen(bad):
-            raise penstock.RetryLater(LATER_S)
-        case "return_error":
-            return [ValueError(job) if job in bad else 2 * job for job in jobs]
-        case "fail_list" if bad:
-            return [ValueError("a bad job is in the list")] * len(jobs)
-        case "size_list" if is_large:
-            return [ValueError("too many jobs")] * len(jobs)
-        case "size_raise" if is_large:
-            raise ValueError("too many jobs")
-        case "size_page":
-            return [2 * job for job in jobs[: PLAN.size_max]]
-        case "memory":
-            run_model(jobs)
-    return [2 * job for job in jobs]
+    if PROGRAM.meets("crash", jobs):
+        os._exit(3)
+    if PLAN.trouble == "memory":
+        run_model(jobs)
+    return PROGRAM.results_of(jobs)
 
 
 def run_jobs(jobs, shared):
-    with logged(jobs, shared, work_of(jobs)) as (call, results):
-        check_process()
+    with logged(jobs, shared, PROGRAM.work_of(jobs)) as (call, results):
+        PROGRAM.check_process()
         for seconds in waits_of(jobs):
             time.sleep(seconds)
-        if hangs(jobs):
+        if PROGRAM.meets("hang", jobs):
             start_child(call)
             time.sleep(HANG_S)
         results += results_of(jobs)
@@ -168,11 +135,11 @@ def run_jobs(jobs, shared):
 
 
 async def run_async(n):
-    with logged([n], [n], work_of([n])) as (call, results):
-        check_process()
+    with logged([n], [n], PROGRAM.work_of([n])) as (call, results):
+        PROGRAM.check_process()
         for seconds in waits_of([n]):
             await asyncio.sleep(seconds)
-        if hangs([n]):
+        if PROGRAM.meets("hang", [n]):
             await hang_async(call)
         results += results_of([n])
     return results[0]
@@ -225,7 +192,8 @@ FUNCTIONS = {
     "batch": run_batch,
     "mpi_batch": run_mpi_batch,
 }
-OPTIONS = {"max_failures": PLAN.max_failures, "time_limit": PLAN.time_limit, **KINDS[PLAN.kind]}
-work = penstock.task(queue="work", name="work", **OPTIONS)(FUNCTIONS[PLAN.kind])
+work = penstock.task(queue="work", name="work", **PLAN.options)(FUNCTIONS[PLAN.kind])
 if PLAN.sharing == "queue":
     other = penstock.task(queue="other", name="other")(run_other)
+if PLAN.slow:
+    slow = penstock.task(queue="slow", name="slow")(run_other)

@@ -7,6 +7,7 @@ import pytest
 from sim.planting import function_of
 
 from laws.jobs import bugs
+from laws.jobs.costs import COST_LAWS
 from laws.jobs.history import History, Outcome, Pool
 from laws.jobs.laws import LAWS, alone, bounded, busy, gone, order, turn
 from laws.jobs.plan import NEWCOMER, draw
@@ -231,6 +232,6 @@ def test_gone_lets_only_an_executor_wait_for_the_other_jobs_of_its_worker(is_ret
     assert story.obeys(gone) == holds
 
 
-@pytest.mark.parametrize("law", LAWS)
+@pytest.mark.parametrize("law", LAWS + COST_LAWS)
 def test_each_law_has_a_bug_in_functions_that_exist(law):
     assert [function_of(name) for name in getattr(bugs, law.__name__.upper()).wrong]

@@ -2,9 +2,9 @@
 
 import pytest
 
-from laws.jobs.fixed_seeds import SEEDS
+from laws.jobs.fixed_seeds import EVERYDAY_SEEDS, SEEDS
 from laws.jobs.laws import LAWS
-from laws.jobs.plan import draw
+from laws.jobs.plan import draw, draw_everyday
 from laws.jobs.run import play
 from laws.stage import Setup, Stage
 
@@ -42,6 +42,12 @@ def test_a_generated_program_obeys_the_laws(seed, tmp_path):
     plan = draw(seed)
     if plan.trouble == "hang":
         plan = draw(seed, time_limit=3)  # Even on a loaded machine, no good job may reach the limit.
+    assert violations(plan, tmp_path, PATIENT) == {}, f"{plan}; the logs are in {tmp_path}"
+
+
+@pytest.mark.parametrize("seed", EVERYDAY_SEEDS)
+def test_an_everyday_program_obeys_the_laws(seed, tmp_path):
+    plan = draw_everyday(seed)
     assert violations(plan, tmp_path, PATIENT) == {}, f"{plan}; the logs are in {tmp_path}"
 
 

@@ -1,18 +1,37 @@
 """Works out from a history when each waiting job could start. The law `busy` states these rules."""
 
 from collections import Counter
+from collections.abc import Iterable
 from math import inf
 
 from .history import History
-from .plan import LATER_S, NEWCOMER, RANKS
+from .plan import LATER_S, NEWCOMER
 
 HOST_WAITS_S = (5, 20, 80)
 BAD_HOST_JOBS = 10
+QUIET_S = 0.3
 
 
 def start_times(history: History) -> dict[int, float]:
     """Return for each waiting job the time from which a pool that has room now has no excuse to leave it waiting."""
-    free = [name for name, pool in history.pools.items() if pool.state == "serving" and _has_room(history, name)]
+    plan, jobs = history.plan, history.waiting()
+    if plan.sharing == "queue" and history.running():  # Another task needs a whole rank, so `turn` judges it.
+        if NEWCOMER in jobs and plan.ranks == 1:
+            return {}
+        jobs = [job for job in jobs if job != NEWCOMER]
+    last = {job for job in jobs if history.failures_of(job) >= plan.max_failures - 1 > 0}
+    return _find_times(history, [job for job in jobs if job not in last], False) | _find_times(history, last, True)
+
+
+def is_quiet(history: History) -> bool:
+    """Return whether nothing has happened for a moment, and no job has to start soon."""
+    soon = history.now + history.plan.retry_delay + HOST_WAITS_S[0]
+    return history.now - history.changed >= QUIET_S and all(at >= soon for at in start_times(history).values())
+
+
+def _find_times(history: History, jobs: Iterable[int], are_last: bool) -> dict[int, float]:
+    serving = (name for name, pool in history.pools.items() if pool.state == "serving")
+    free = [name for name in serving if _has_room(history, name, are_last)]
     if not free:
         return {}
     hosts = {pool.host for pool in history.pools.values() if pool.state != "stop"}
@@ -23,27 +42,25 @@ def start_times(history: History) -> dict[int, float]:
         wait_s = _host_wait_s(history, job, history.pools[pool].host) if has_busy_host else 0
         return max(pauses[pool], _due_time(history, job) + wait_s)
 
-    jobs = history.waiting()
-    if history.plan.sharing == "queue" and history.running():  # Another task needs a whole rank, so `turn` judges it.
-        jobs = [job for job in jobs if job != NEWCOMER]
     return {job: min(start_time(job, pool) for pool in free) for job in jobs}
 
 
-def _has_room(history: History, pool: str) -> bool:
+def _has_room(history: History, pool: str, is_last: bool) -> bool:
     loads = Counter(call.pid for call in history.running() if call.pool == pool)
     if history.plan.is_mpi:
         return not loads
-    return len(loads) < RANKS or any(
-        load < history.plan.concurrency and not _is_being_replaced(history, pid) for pid, load in loads.items()
+    return len(loads) < history.plan.ranks or any(
+        load < history.plan.concurrency and _accepts(history, pid, is_last) for pid, load in loads.items()
     )
 
 
-def _is_being_replaced(history: History, pid: int) -> bool:
-    plan, failed = history.plan, [call for call in history.in_process(pid) if call.has_failed]
+def _accepts(history: History, pid: int, is_last: bool) -> bool:
+    plan, calls = history.plan, history.in_process(pid)
+    failed = [call for call in calls if call.has_failed]
     if plan.hang_in in ("thread", "executor") and any(plan.must_die(call.jobs[0]) for call in failed):
-        return True
-    last_retries = [job for job in history.waiting() if history.failures_of(job) >= plan.max_failures - 1 > 0]
-    return any(call.jobs != [job] for call in failed for job in last_retries)
+        return False
+    success = max((call.start for call in calls if call.done), default=0)
+    return not (is_last and any(call.over > success for call in failed))
 
 
 def _due_time(history: History, job: int) -> float:
