@@ -2,14 +2,14 @@
 # configurations in this directory, start the nodes, and log in:
 #
 #   mkdir cluster
-#   podman run --rm -v ./cluster:/etc/penstock:U penstock:0.8.0 init . --nodes node-1,node-2,node-3
+#   podman run --rm -v ./cluster:/etc/penstock:U penstock:0.9.0 init . --nodes node-1,node-2,node-3
 #   podman compose up -d
 #   podman compose exec -T node-1 penstock token add me --of admin | podman compose exec -T node-1 penstock login -
 #   podman compose exec node-1 penstock node list
 #
 # Docker has no option :U, so run `sudo chown 7470 cluster` instead.
 x-node: &node
-  image: penstock:0.8.0
+  image: penstock:0.9.0
   restart: unless-stopped
   stop_grace_period: 60s
   shm_size: 1gb  # MPI pools exchange messages there
