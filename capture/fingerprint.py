@@ -14,7 +14,7 @@ import os
 import re
 import sys
 from collections import deque
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence, Set
 from contextlib import contextmanager, suppress
 from functools import cached_property, lru_cache
 from hashlib import file_digest, sha256
@@ -27,6 +27,7 @@ from .code import modules
 from .code.constants import ATOMS, LOOK_UPS, names_in_strings, referenced
 from .code.modules import Source, Sources, attributes_of, codes_in, script
 from .code.surroundings import imports_of
+from .declarations import drop_random_hash, has_factory, is_generated, list_declarations
 from .objects import definitions, namesakes
 from .objects.digests import Digester, Doubt, digest_of_atoms, hashed
 
@@ -57,7 +58,8 @@ class Scope(NamedTuple):
     `read` returns the sources that the jobs will run. `task_module` is the module of a task: its package counts even if
     it is installed, and if it is the script, it counts as a module, because pools import it. With `is_versioned`, the
     user's functions and classes count only by name. With `has_argv`, jobs see this program's `sys.argv`. With
-    `has_bundle`, `read` returns all modules of the program.
+    `has_bundle`, `read` returns all modules of the program. With `is_stateless`, calls are pickled without the state of
+    the program's modules.
     """
 
     read: ReadSources
@@ -65,6 +67,7 @@ class Scope(NamedTuple):
     is_versioned: bool = False
     has_argv: bool = False
     has_bundle: bool = False
+    is_stateless: bool = False
 
 
 def loaded_sources(names: Collection[str]) -> Sources:
@@ -96,11 +99,14 @@ class Digests(NamedTuple):
 
 
 class Fingerprint:
-    """The parts of one function, as they are at this moment. Raises Doubt."""
+    """The parts of one function, as they are at this moment. Raises Doubt.
 
-    def __init__(self, function: Any, scope: Scope, what: str = "the function") -> None:
-        walker = _CodeWalker(scope)
-        self.parts = walker.parts_of(function, what)
+    For a class or a function in an argument, `callee` has the names in the code that receives it.
+    """
+
+    def __init__(self, function: Any, scope: Scope, what: str = "the function", callee: Set[str] | None = None) -> None:
+        walker = _CodeWalker(scope, callee)
+        self.parts, self._written = walker.parts_of(function, what), walker.written
         self.digest = digest_of_parts(self.parts)
         self.function = function
         self._scope, self._sentinels, self._unread = scope, walker.sentinels, walker.unread_globals()
@@ -128,6 +134,8 @@ class Fingerprint:
         walker = _ArgumentWalker(self._of_code, self._sentinels, ignores_order)
         with doubting("an argument"):
             digest = walker.digest(flat)
+        if not self._scope.is_versioned and not self._scope.task_module and any(map(_is_class_with_factory, flat)):
+            digest = hashed("markers", [digest])  # The code can call a class that it gets, without naming it.
         # Such a global is not sent with the call, so the worker has whatever value an earlier call has left there.
         if named := self._unread.intersection(referenced(walker.queries)):
             raise Doubt(f"a query in its arguments reads the global {min(named)}")
@@ -139,7 +147,7 @@ class Fingerprint:
 
     def _of_code(self, value: FunctionType | type | ModuleType) -> bytes:
         if value not in self._of_arguments:
-            self._of_arguments[value] = Fingerprint(value, self._scope, "an argument").digest
+            self._of_arguments[value] = Fingerprint(value, self._scope, "an argument", self._written).digest
         return self._of_arguments[value]
 
 
@@ -155,8 +163,11 @@ class _ArgumentWalker(Digester):
 class _CodeWalker(Digester):
     """Follows all references from one function. The order of dictionaries counts, since code may depend on it."""
 
-    def __init__(self, scope: Scope) -> None:
+    def __init__(self, scope: Scope, callee: Set[str] | None) -> None:
         super().__init__(False)
+        self.written = {*(callee or ())}  # These are the `_names` that are not from generated methods, and `callee`.
+        self._had_copies = callee is not None or scope.is_stateless  # See `list_declarations`.
+        self._classes: list[type] = []  # the classes of the script that were reached
         self._scope, self.sends_definitions = scope, not scope.task_module
         self._package = _name_of(sys.modules.get(scope.task_module)).partition(".")[0] if scope.task_module else ""
         self._parts: Parts = {}
@@ -176,7 +187,13 @@ class _CodeWalker(Digester):
         with doubting(what):
             self._parts[what] = self.digest(value)
         if not self._scope.is_versioned:
-            while self._waiting or self._add_attributes() or self._add_settings() or self._add_queried():
+            while (
+                self._waiting
+                or self._add_attributes()
+                or self._add_settings()
+                or self._add_queried()
+                or self._add_declarations()
+            ):
                 namespace, name = self._waiting.popleft()
                 label = f"the value of {name} in {self._label(namespace)}"
                 with doubting(label):
@@ -215,6 +232,8 @@ class _CodeWalker(Digester):
     def _of_class(self, cls: type, name: str) -> bytes:
         if self._scope.is_versioned:
             return hashed(name, ())
+        if self.sends_definitions and cls.__module__ == "__main__":
+            self._classes.append(cls)
         attributes = sorted((key, value) for key, value in vars(cls).items() if not _UNSTABLE.match(key))
         return self.of_all(name, type(cls), cls.__bases__, attributes)
 
@@ -227,7 +246,7 @@ class _CodeWalker(Digester):
         if not self._scope.is_versioned and self._reach(namespace):
             name = self._label(namespace)
             self._follow(code, namespace)
-        return hashed(name, [values, _digest_of_bytecode(code)])
+        return hashed(name, [values, _digest_of_bytecode(drop_random_hash(code))])
 
     def _follow(self, code: CodeType, namespace: dict[str, Any]) -> None:
         """Record the globals, attributes and imports that one of the user's functions uses."""
@@ -243,6 +262,8 @@ class _CodeWalker(Digester):
                 raise Doubt(f"{code.co_qualname} builds a query that may read any variable")
             self._queried.append(namespace)
         self._names |= names
+        if not is_generated(code):
+            self.written |= names
         self._imported |= imports_of(code)
         for name in (*used, *sorted(names_in_strings(code))):
             self._visit(namespace, name)
@@ -266,6 +287,15 @@ class _CodeWalker(Digester):
         for namespace in self._queried:
             for name in sorted(referenced(self.queries)):
                 self._visit(namespace, name)
+        return bool(self._waiting)
+
+    def _add_declarations(self) -> bool:
+        """Add the declarations of the script's classes, and return whether they have led to further globals."""
+        while self._classes:
+            cls = self._classes.pop(0)
+            with doubting(label := f"the declaration of {cls.__qualname__}"):
+                if found := list_declarations(cls, self.written, self._had_copies):
+                    self._parts[label] = self.of_all("", self._parts.get(label), found)
         return bool(self._waiting)
 
     def _add_settings(self) -> bool:
@@ -374,6 +404,10 @@ def _names_in_calls(text: bytes) -> tuple[str, ...]:
             it.id if isinstance(it, ast.Name) else it.attr for it in nodes if isinstance(it, ast.Name | ast.Attribute)
         )
     return ()
+
+
+def _is_class_with_factory(value: Any) -> bool:
+    return issubclass(type(value), type) and value.__module__ == "__main__" and has_factory(value)
 
 
 def _found_in(namespace: Mapping[str, Any], qualname: str) -> object:

@@ -7,11 +7,12 @@ from __future__ import annotations
 
 import sys
 import weakref
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from enum import Enum
 from functools import partial
 from inspect import getargs, getattr_static
+from itertools import islice
 from types import BuiltinFunctionType, FunctionType, MethodType
 from typing import Any, Final
 
@@ -23,6 +24,7 @@ from ..protocol.values import ParentValue
 
 STRING_MAX: Final = 1_000  # A longer string is only shown, and gets no cell in a table.
 ITEMS_SHOWN: Final = 6
+LEVELS_MAX: Final = 4  # Fields that are nested more deeply get no cell.
 _AS_STRINGS: Final = frozenset({"pathlib", "decimal", "datetime", "fractions", "uuid"})
 _SUPPLIED: Final[weakref.WeakKeyDictionary[FunctionType, int | None]] = weakref.WeakKeyDictionary()
 
@@ -119,7 +121,24 @@ def _value(value: Any, depth: int = 2) -> Any:
     if kind in SCALARS:
         return value
     inner = {key: _value(it, 0) for key, it in _items(value).items()} if depth == 2 else {}
-    return [shortened(_text(value, depth)), {key: it for key, it in inner.items() if type(it) in SCALARS}]
+    described = [shortened(_text(value, depth)), {key: it for key, it in inner.items() if type(it) in SCALARS}]
+    if depth == 2 and (further := dict(islice(_list_further_cells(value, "", 0), PARAMETERS_MAX))):
+        return [*described, further]
+    return described
+
+
+def _list_further_cells(value: Any, path: str, level: int) -> Iterator[tuple[str, Any]]:
+    """Yield the names of enum members and the simple fields of nested dataclasses, each with its path in the value.
+
+    A nested dictionary is left out, since it may hold data or passwords.
+    """
+    if issubclass(type(value), Enum):
+        yield path, getattr_static(value, "_name_")
+    elif level > 1 and type(simple := _value(value, 0)) in SCALARS:
+        yield path, simple
+    elif level < LEVELS_MAX and (not level or type(value) is not dict):
+        for key, item in _items(value).items():
+            yield from _list_further_cells(item, f"{path}.{key}", level + 1)
 
 
 def _items(value: Any) -> dict[str, Any]:

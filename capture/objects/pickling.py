@@ -395,7 +395,8 @@ class _Pickler(reducers.Pickler):
             return reduced
         make, arguments, state, _, _, set_state = reduced
         if issubclass(cls, Enum):  # cloudpickle drops the attributes that `__init__` has given the members.
-            own = {each: {name: it for name, it in vars(each).items() if name[-1] != "_"} for each in cls}
+            members = cls.__members__.values()
+            own = {each: {name: it for name, it in vars(each).items() if name[-1] != "_"} for each in members}
             updates = [Reduced(dict.update, (Reduced(vars, (each,)), found)) for each, found in own.items() if found]
             state[0].update({"__penstock_members__": updates} if updates else {})
         elif _is_registered(cls):

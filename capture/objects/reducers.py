@@ -6,6 +6,7 @@ What cloudpickle could already send is rebuilt without `definitions`, because ol
 from __future__ import annotations
 
 import builtins
+import dataclasses
 import functools
 import operator
 import sys
@@ -20,6 +21,7 @@ import cloudpickle
 from ...common.moved import is_in_new_package, stored_name
 from ..code.modules import LAZY, codes_in, resolved
 from . import definitions
+from .classes import complete_class
 from .definitions import ALIAS, Unresolved, is_importable
 
 if sys.version_info >= (3, 14):
@@ -28,6 +30,8 @@ if sys.version_info >= (3, 14):
 _PARAMETERS: Final = (typing.TypeVar, typing.ParamSpec, typing.TypeVarTuple)
 _SENTINEL: Final[Any] = getattr(builtins, "sentinel", None)  # It exists since Python 3.15.
 _BOUND_DISPATCHER: Final = getattr(functools, "_singledispatchmethod_get", None)  # Before 3.14, it is a function.
+# Dataclasses compare these objects with `is`, so a copy would not do.
+_MARKERS: Final = {id(getattr(dataclasses, name)): name for name in ("MISSING", "KW_ONLY", "_HAS_DEFAULT_FACTORY")}
 
 
 class Reduced:
@@ -71,7 +75,11 @@ class Pickler(PortablePickler):
         if kind is FunctionType:
             return self._complete_function(obj)
         if issubclass(kind, type):
-            return _with_annotations(obj, super().reducer_override(obj))
+            return self._complete_class(obj)
+        if id(obj) in _MARKERS:
+            return getattr, (dataclasses, _MARKERS[id(obj)])
+        if kind is functools.partialmethod:  # Since Python 3.14, its `__new__` needs the function.
+            return kind, (obj.func,), vars(obj)
         if kind is functools.singledispatchmethod:
             return kind, (obj.func,), {"dispatcher": obj.dispatcher}
         if kind is _BOUND_DISPATCHER:
@@ -104,6 +112,18 @@ class Pickler(PortablePickler):
         if obj.__module__ == "typing" and any(map(_must_be_lazy, values)):
             return _statement(obj, f"type _[{source}] = None", values, definitions.run_parameter)
         return _parameter(obj)
+
+    def _complete_class(self, cls: type) -> Any:
+        reduced = super().reducer_override(cls)
+        if reduced is NotImplemented or len(reduced) < 6:
+            return reduced
+        body, attributes = reduced[1][3], reduced[2][0]
+        complete_class(cls, body, attributes)
+        if annotations := _annotations(cls):  # cloudpickle sends lazy annotations only if they have been evaluated.
+            for name in ("__annotate_func__", "__annotations_cache__", "__classdictcell__"):
+                attributes.pop(name, None)
+            attributes["__annotations__"] = annotations
+        return reduced
 
     def _complete_function(self, function: Any) -> Any:
         try:
@@ -166,13 +186,3 @@ def _with_forward_references(function: FunctionType) -> FunctionType:
         setattr(copy, name, getattr(function, name))
     copy.__annotations__ = _annotations(function)
     return copy
-
-
-def _with_annotations(cls: type, reduced: Any) -> Any:
-    """Add the lazy annotations of a class to its state. cloudpickle sends them only if they have been evaluated."""
-    if reduced is not NotImplemented and len(reduced) == 6 and (annotations := _annotations(cls)):
-        attributes = reduced[2][0]
-        for name in ("__annotate_func__", "__annotations_cache__", "__classdictcell__"):
-            attributes.pop(name, None)
-        attributes["__annotations__"] = annotations
-    return reduced

@@ -137,12 +137,14 @@ def _columns_of_call(job: JobRow, of_result: dict[str, Any]) -> dict[str, Any]:
         return of_result
     function, parameters = job.call.partition("(")[0], job.parameters or {}
     columns: dict[str, Any] = {"job.function": function}
+    further: dict[str, Any] = {}
     for name, value in parameters.items():
-        columns[f"call.{name}" if name in _TAKEN or name.startswith(("job.", "result.")) else name] = value
+        cells = further if name in getattr(parameters, "further", ()) else columns
+        cells[f"call.{name}" if name in _TAKEN or name.startswith(("job.", "result.")) else name] = value
     columns |= of_result
     if job.call != format_call(function, parameters):  # A parameter such as a list has no column of its own.
         columns["job.call"] = job.call
-    return columns
+    return columns | further
 
 
 def _columns_of_run(run: JobRun) -> dict[str, Any]:

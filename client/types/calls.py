@@ -1,14 +1,14 @@
 """Reads which function an executor's job calls, and with which parameters. Nothing is unpickled for this.
 
 The header CALLED has a packed list: the function's name, the known arguments by name, and `rest`. An argument is either
-a simple value, or a list with a description and its simple items. If further arguments are only in the job's body,
-`rest` has the names of the positional parameters, and how many of them are known. Tiny calls use that form, so that
-they can share a header.
+a simple value, or a list with a description and its simple items. That list may have a third item with further cells,
+whose names are appended to the argument's name. If further arguments are only in the job's body, `rest` has the names
+of the positional parameters, and how many of them are known. Tiny calls use that form, so that they can share a header.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
@@ -18,6 +18,12 @@ from ...protocol import values
 SCALARS: Final = frozenset({type(None), bool, int, float, str})
 PARAMETERS_MAX: Final = 64
 VALUE_SHOWN, CALL_SHOWN = 60, 300  # The most characters for one argument, and for all arguments.
+
+
+class Parameters(dict[str, Any]):
+    """Parameters, of which those in `further` have the last columns of a table, because 0.8.0 lacked them."""
+
+    further: Collection[str] = ()
 
 
 class Called(NamedTuple):
@@ -59,11 +65,17 @@ def called_in(reply: Mapping[str, Any]) -> Called:
         more = {} if rest is None else _in_body(values.unpack(body) if body else None, *rest)
         known |= more or {}
         call = format_call(name, known, more is not None)
-        for key, it in [*known.items()]:
-            known |= {f"{key}.{part}": each for part, each in it[1].items()} if type(it) is list and it[1:] else {}
+        lists = {key: it for key, it in known.items() if type(it) is list}
+        further = {key + path: each for key, it in lists.items() if it[2:] for path, each in it[2].items()}
+        known |= {f"{key}.{part}": each for key, it in lists.items() if it[1:] for part, each in it[1].items()}
     except (ProtocolError, ValueError, TypeError, LookupError, AttributeError):  # Any client may set any header.
         return Called()
-    return Called(call, {key: it for key, it in known.items() if type(it) in SCALARS})
+    simple = {key: it for key, it in known.items() if type(it) in SCALARS}
+    if not (further := {key: it for key, it in further.items() if type(it) in SCALARS and key not in simple}):
+        return Called(call, simple)
+    parameters = Parameters(simple | further)
+    parameters.further = {*further}
+    return Called(call, parameters)
 
 
 def _in_body(body: Any, names: Sequence[str], first: int) -> dict[str, Any] | None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import dataclasses
 import sys
 from collections.abc import Callable
+from datetime import datetime, timedelta
 from decimal import Decimal
 from enum import Enum
 from functools import partial
@@ -133,7 +134,9 @@ def _with_json_leaves(plain: Any) -> Any:
         return {key: _with_json_leaves(item) for key, item in plain.items()}
     if isinstance(plain, list | tuple):
         return type(plain)(map(_with_json_leaves, plain))
-    if type(plain) in SCALARS or can_travel(plain):
+    # The times of pandas stay strings, as before 0.9.0, because other bytes would make stored calls run again.
+    is_of_pandas = isinstance(plain, datetime | timedelta) and type(plain) not in (datetime, timedelta)
+    if type(plain) in SCALARS or (can_travel(plain) and not is_of_pandas):
         return plain
     return sys.modules["pydantic_core"].to_jsonable_python(plain, fallback=repr)
 
@@ -156,6 +159,10 @@ def difference(sent: Any, arrived: Any, where: str) -> str:
         return changed
     if is_model(cls) or dataclasses.is_dataclass(cls):
         ours, theirs = fields_of(sent), fields_of(arrived)
+        if not is_model(cls) and not getattr(sent, "__dict__", {}).keys() <= ours.keys():
+            from .lost_attributes import warn_of_lost_attributes  # Most dataclasses have only fields.
+
+            warn_of_lost_attributes(sent, arrived)
         parts = [(item, theirs.get(name), f"{where}.{name}") for name, item in ours.items()]
     elif isinstance(sent, dict) and isinstance(arrived, dict) and len(sent) == len(arrived):
         parts = [(key, other, f"a key of {where}") for key, other in zip(sent, arrived, strict=True)]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import types
 import typing
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -50,6 +51,10 @@ def _is_float(value: Any) -> bool:
     return type(value) is float or (isinstance(value, Real) and not isinstance(value, bool))
 
 
+def _is_bool(value: Any) -> bool:
+    return type(value) is bool or type(value) is getattr(sys.modules.get("numpy"), "bool_", None)
+
+
 def _is_list(value: Any) -> bool:
     return isinstance(value, (list, tuple))
 
@@ -61,7 +66,7 @@ def _is_set(value: Any) -> bool:
 _PLAIN: dict[Any, Check] = {
     int: _is_int,
     float: _is_float,
-    bool: lambda value: isinstance(value, bool),
+    bool: _is_bool,
     str: lambda value: isinstance(value, str),
     bytes: lambda value: isinstance(value, bytes | bytearray | memoryview),
     dict: lambda value: isinstance(value, dict),

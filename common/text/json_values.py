@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import dataclasses
 import math
+import sys
 from collections.abc import Callable, Mapping, Sequence, Set, Sized
 from typing import Any
 
@@ -64,7 +65,8 @@ def contents_of(value: Any) -> dict[str, Any] | list[Any] | str:
         return _contents_of_pandas(value)
     if hasattr(kind, "tocoo"):
         matrix = kind.tocoo(value)
-        return {"shape": matrix.shape, "coords": matrix.coords, "data": matrix.data}
+        coords = getattr(matrix, "coords", None) or (matrix.row, matrix.col)  # SciPy 1.11 has no `coords`.
+        return {"shape": matrix.shape, "coords": coords, "data": matrix.data}
     raise InvalidArgument(f"a {kind.__module__}.{kind.__name__} has no JSON form", "use lists and dictionaries")
 
 
@@ -90,8 +92,30 @@ def list_of(value: Any, warnings: set[str] | None) -> Any:
         return value
     if warnings is not None and hasattr(value, "iloc") and _cells(value.index) != [*range(len(value))]:
         warnings.add(LABELS_DROPPED)
-    found = value.tolist()
+    if hasattr(type(value), "iloc"):
+        return value.tolist() if value.dtype.name.startswith("float") else _cells(value)
+    found = (_with_dates(value) if type(value).__module__.startswith("numpy") else value).tolist()
     return str(found) if type(found) is type(value) else found  # Python has no type for a long double.
+
+
+def _with_dates(array: Any) -> Any:
+    """Replace the dates that `tolist` would give as integers. They become strings if `datetime` cannot hold them."""
+    if array.dtype.kind not in "MV":
+        return array
+    numpy = sys.modules["numpy"]
+    array = numpy.asanyarray(array)
+    if names := array.dtype.names:
+        parts = {name: _with_dates(array[name]) for name in names}
+        array = array.astype([(name, part.dtype, part.shape[array.ndim :]) for name, part in parts.items()])
+        for name, part in parts.items():
+            array[name] = part
+    elif array.dtype.kind == "M" and numpy.datetime_data(array.dtype)[0] in ("ns", "ps", "fs", "as"):
+        rounded, is_gap = array.astype("M8[us]"), numpy.isnat(numpy.ma.getdata(array))
+        if numpy.all((rounded == array) | is_gap | numpy.ma.getmaskarray(array)):
+            return rounded
+        array = array.astype(str).astype(object)
+        array[is_gap] = None
+    return array
 
 
 def _contents_of_pandas(value: Any) -> dict[str, Any]:

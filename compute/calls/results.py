@@ -5,12 +5,14 @@ from __future__ import annotations
 import pickle
 from collections.abc import Callable
 from contextlib import suppress
+from enum import EnumType
 from functools import cache
 from typing import Any, Final
 
 from ...client.types.job_errors import ARGUMENTS_MAX, SAVED_ERROR, WithoutInit, arguments_of, keep_pickle
 from ...client.values.plain_values import is_converted
 from ...common.errors import InvalidArgument, StorageFull, TooLarge
+from ...common.warnings import warn_once
 from ...protocol.large_values import InPieces, pack_stub
 from ...protocol.values import pack, unpack
 from ..tasks.current_job import Running, running_call
@@ -33,6 +35,8 @@ class Encoder:
         """Serialize a result. Raises ResultError."""
         if type(result) is InPieces:
             return result
+        if type(type(result)) is EnumType and self._task is not None and self._task._returns is None:
+            _warn_of_enum(self._task.name, result)
         try:
             try:
                 return pack(result, InPieces)
@@ -145,6 +149,13 @@ def _attach_pickle(error: Exception, to: Exception, running: Running | None) -> 
         short = _dumps(type(error)(*unpack(arguments)) if arguments else WithoutInit(error, is_short=True))
         keep_pickle(to, (short if len(short) < ARGUMENTS_MAX - 100 else _dumps(None)) + SAVED_ERROR.encode())
         running.first_job()._saved.save(SAVED_ERROR, lambda: data)
+
+
+def _warn_of_enum(task: str, member: Any) -> None:
+    """Warn that a member of a `StrEnum` or `IntEnum` loses its class. With an annotation, the submitter is warned."""
+    if isinstance(member, str | int | float):
+        hint = f"annotate the task with `-> {type(member).__name__}`, and use @task(typed=True)"
+        warn_once(f"a result of {task} arrives as a plain value, and not as {type(member).__name__}: {hint}")
 
 
 def _dumps(value: Any) -> bytes:

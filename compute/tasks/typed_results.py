@@ -10,12 +10,15 @@ from __future__ import annotations
 from contextlib import suppress
 from decimal import Decimal
 from enum import Enum
-from typing import Any, Final
+from typing import Any, Final, get_args, is_typeddict
 
 from ...client.values.plain_values import merged
-from ...client.values.rebuilding import Rebuilder, checked_plain
+from ...client.values.rebuilding import Rebuilder, _hints_of_class, _unwrapped, checked_plain
+from ...client.values.type_checks import words_of
 from ...common.errors import InvalidArgument
+from ...common.warnings import warn_once
 from ...protocol import values
+from .plain_arguments import is_left_plain
 from .signature import Signature
 
 # msgpack always uses its longest header for values of this length, so they cannot be marked as converted.
@@ -38,9 +41,22 @@ class Decoder:
 
     def __init__(self, returns: Any, is_typed: bool, signature: Signature | None) -> None:
         self.returns, self._is_typed, self._signature = returns, is_typed, signature
+        self._may_warn = not is_typed and _names_plain_enum(returns)
 
     def __call__(self, data: bytes) -> Any:
         """Unpack a job's result, and rebuild the object that the task returned."""
+        value = self._decode(data)
+        if (
+            self._may_warn
+            and not values.is_marked(data)
+            and _can_be_marked(value)
+            and is_left_plain(value, self.returns)
+        ):
+            self._may_warn = False
+            warn_once(f"a result arrives as a plain value, and not as {words_of(self.returns)}: use @task(typed=True)")
+        return value
+
+    def _decode(self, data: bytes) -> Any:
         if self.returns is None:
             return values.unpack(data)
         plain, is_converted = values.unpack_marked(data), values.is_marked(data)
@@ -59,7 +75,7 @@ class Decoder:
 
     def result(self, data: bytes, is_whole: bool) -> Any:
         """Return a result with its decimals and enums, or with all its types if `is_whole` is true."""
-        value = self(data) if is_whole else merged(values.unpack(data), self(data), _decimal_or_enum)
+        value = self._decode(data) if is_whole else merged(values.unpack(data), self._decode(data), _decimal_or_enum)
         if not self._is_typed and not values.is_marked(data):
             # A `StrEnum` or `IntEnum` is sent without a mark. A result that does not fit was returned as it is.
             with suppress(InvalidArgument):
@@ -75,6 +91,15 @@ class Decoder:
         except InvalidArgument:
             value = self._signature.from_plain({name: plain}, is_json=True)
         return merged(plain, value[name], _decimal_or_enum if self._is_typed else _unless_number)
+
+
+def _names_plain_enum(hint: Any, depth: int = 8) -> bool:
+    """Return whether an annotation mentions an enum whose members are sent as plain strings or numbers."""
+    hint = _unwrapped(hint)
+    if isinstance(hint, type) and issubclass(hint, Enum):
+        return issubclass(hint, str | int | float)
+    inner = _hints_of_class(hint).values() if is_typeddict(hint) else get_args(hint)
+    return isinstance(hint, Enum) or (depth > 0 and any(_names_plain_enum(each, depth - 1) for each in inner))
 
 
 def _decimal_or_enum(plain: Any, value: Any) -> Any:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import pickle
 import threading
 import weakref
 from collections.abc import Callable
@@ -25,6 +24,7 @@ from ...common.errors import JobFailed, NoQuorum, PenstockError, SessionExpired,
 from ...protocol import values
 from ...protocol.large_values import MARK, MARK_AT, is_stub
 from ..client_access import warn_of_other_code
+from .old_slots import load_result
 
 log = logging.getLogger("penstock")
 
@@ -131,7 +131,7 @@ class ResultLoader:
     def value_of(self, outcome: JobOutcome, pickled: bool, classes: namesakes.Reached | None) -> Any:
         """Return the value of a job that is done. `classes` is set if the outcome comes from another call."""
         if outcome.data is None or not outcome.data.startswith(MARK, MARK_AT):
-            return _unpickled(classes, pickle.loads, outcome.value) if pickled else outcome.value
+            return _unpickled(classes, load_result, outcome.value) if pickled else outcome.value
         stub, outcome = outcome.data, copy(outcome)
         if not pickled:
             outcome.data = self._download(partial(whole, self._queue, outcome.offset, stub))
@@ -139,7 +139,7 @@ class ResultLoader:
         warn_of_other_code(outcome)
         files = files_of(self._connection)
         with opened_pickle(self._download, files, self._queue, outcome.offset, stub, classes is not None) as file:
-            return _unpickled(classes, pickle.load, file)
+            return _unpickled(classes, load_result, file)
 
     def with_whole_error(self, outcome: JobOutcome, pickled: bool) -> JobOutcome:
         """Return a dead job's outcome with the whole pickle of its exception, which the job saves if it is large."""
@@ -193,6 +193,6 @@ class ResultLoader:
 
 def _load_and_close(file: BinaryIO, classes: namesakes.Reached | None) -> Any:
     file.seek(0)
-    value = _unpickled(classes, pickle.load, file)
+    value = _unpickled(classes, load_result, file)
     file.close()
     return value

@@ -164,7 +164,8 @@ class Reuser:
 
     def _scope(self, version: str | None) -> Scope:
         calls, read = self._calls, self._maker.sources if self._calls.is_pickled else loaded_sources
-        return Scope(read, is_versioned=version is not None, has_argv=calls.is_local, has_bundle=calls.is_pickled)
+        scope = Scope(read, is_versioned=version is not None, has_argv=calls.is_local, has_bundle=calls.is_pickled)
+        return scope._replace(is_stateless=calls.is_pickled and not (calls.wishes and calls.wishes.sends_state))
 
     def _start_parts(self) -> Parts | Doubt:
         """Return the parts of an executor's initializer as they are now, or the reason why it has no fingerprint."""

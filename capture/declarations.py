@@ -1,0 +1,98 @@
+"""Finds the declarations of a script's class that its digest leaves out, but on which a result may depend.
+
+Each addition to a fingerprint makes stored calls run again. So a declaration counts only if the call's code can see it,
+and a class without such declarations keeps the digest that it had in 0.8.0. That release also sent some classes
+incompletely, so those classes get a mark, and their wrong results are not reused.
+"""
+
+from __future__ import annotations
+
+import inspect
+import os
+import sys
+from collections.abc import Iterator, Set
+from enum import Enum, Flag
+from types import CodeType, FunctionType
+from typing import Any, Final
+
+_READS_HINTS: Final = frozenset({"get_type_hints", "get_annotations", "__annotations__", "TypeAdapter"})
+_READS_DOCSTRINGS: Final = frozenset({"__doc__", "getdoc", "json_schema", "model_json_schema"})
+_READS_ATTRIBUTES: Final = frozenset({"vars", "__dict__"})
+_DECORATORS: Final = (
+    "validators", "field_validators", "root_validators", "model_validators", "field_serializers", "model_serializers",
+)  # fmt: skip
+
+
+def is_generated(code: CodeType) -> bool:
+    """Return whether `dataclasses` or attrs has written a method. Its names say nothing about the user's code."""
+    return code.co_qualname.startswith("__create_fn__") or code.co_filename.startswith("<attrs")
+
+
+def drop_random_hash(code: CodeType) -> CodeType:
+    """Remove the number that attrs writes into `__hash__`, if it differs in each run of the program."""
+    if code.co_name != "__hash__" or not is_generated(code) or os.environ.get("PYTHONHASHSEED", "").isdigit():
+        return code
+    return code.replace(co_consts=tuple(0 if type(each) is int else each for each in code.co_consts))
+
+
+def list_declarations(cls: Any, names: Set[str], had_copies: bool) -> list[object]:
+    """Return what code with these variable and attribute names may see of a class, beyond its attributes.
+
+    `had_copies` says that 0.8.0 sent the class with copies of the markers of `dataclasses`, such as `MISSING`.
+    """
+    found = [*_list_descriptions(cls, names), *_list_decorators(cls)]
+    found += _list_members(cls, names) if issubclass(cls, Enum) else _list_order(cls, names)
+    if had_copies and _uses_markers(cls, names):
+        found.append("markers")
+    return found
+
+
+def has_factory(cls: type) -> bool:
+    """Return whether a class is a dataclass with a `default_factory`."""
+    return any(callable(field.default_factory) for field in getattr(cls, "__dataclass_fields__", {}).values())
+
+
+def _list_descriptions(cls: Any, names: Set[str]) -> Iterator[object]:
+    has_fields = hasattr(cls, "__dataclass_fields__") or "__pydantic_fields__" in vars(cls)
+    if names & _READS_HINTS and not has_fields:  # Fields already count with their annotations.
+        if sys.version_info >= (3, 14):
+            from annotationlib import Format
+
+            yield from inspect.get_annotations(cls, format=Format.FORWARDREF).items()
+        else:
+            yield from inspect.get_annotations(cls).items()
+    is_signature = str(cls.__doc__).startswith(f"{cls.__name__}(")  # A generated docstring may contain addresses.
+    if names & _READS_DOCSTRINGS and cls.__doc__ and not is_signature:
+        yield cls.__doc__
+
+
+def _list_decorators(cls: Any) -> Iterator[object]:
+    """Yield the arguments of pydantic's decorators. Their functions are ordinary attributes."""
+    for kind in _DECORATORS:
+        for each in getattr(vars(cls).get("__pydantic_decorators__"), kind, {}).values():
+            yield kind, each.cls_var_name, [getattr(each.info, name, None) for name in ("fields", "mode", "when_used")]
+
+
+def _list_members(cls: Any, names: Set[str]) -> Iterator[object]:
+    if len(cls.__members__) > len(cls) and (issubclass(cls, Flag) or "__members__" in names):
+        yield "aliases"
+    # If the enum has its own `__new__`, a member is more than its value.
+    if isinstance(vars(cls).get("_new_member_"), FunctionType):
+        yield from (item for member in cls for item in vars(member).items() if not item[0].endswith("_"))
+
+
+def _list_order(cls: Any, names: Set[str]) -> Iterator[object]:
+    """Yield the order of a class that only holds settings. With `__init__`, `vars` is meant for its objects."""
+    if names & _READS_ATTRIBUTES and cls.__init__ is object.__init__ and not issubclass(cls, tuple):
+        order = [name for name in vars(cls) if not name.startswith("_")]
+        is_repeated = any(vars(cls)[name] is vars(base).get(name, cls) for name in order for base in cls.__bases__)
+        if is_repeated or order != sorted(order):
+            yield from order
+
+
+def _uses_markers(cls: Any, names: Set[str]) -> bool:
+    if not hasattr(cls, "__dataclass_fields__"):
+        return False
+    makers = {name for base in cls.__mro__ for name, each in vars(base).items() if type(each) is classmethod}
+    is_built = not names.isdisjoint({cls.__name__, "type", "__class__", *makers})
+    return "MISSING" in names or (is_built and has_factory(cls))

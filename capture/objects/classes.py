@@ -1,0 +1,53 @@
+"""Completes the pickles of classes that travel by value. cloudpickle loses slots, aliases and the order of attributes.
+
+A nested class keeps its short name, because `pickle` and stored checkpoints find it by that name in a worker.
+"""
+
+from __future__ import annotations
+
+from enum import Enum
+from types import FunctionType
+from typing import Any, Final
+
+from ..code.constants import ATOMS
+
+
+def complete_class(cls: type, body: dict[str, Any], attributes: dict[str, Any]) -> None:
+    """Change the two dictionaries of a class's pickle. The class is created from `body`, and then gets `attributes`."""
+    own = vars(cls)
+    if issubclass(cls, Enum):
+        body.clear()
+        for name, member in cls.__members__.items():
+            body[name] = member.value
+            attributes.pop(name, None)
+        return
+    for name, value in own.items():
+        if name in attributes:
+            attributes[name] = attributes.pop(name)
+        elif type(value) in ATOMS and not name.startswith("_"):  # cloudpickle leaves out a value that a base has too.
+            attributes[name] = value
+    if "__slots__" in own and not issubclass(cls, tuple):  # `NamedTuple` refuses this name.
+        body["__slots__"] = own["__slots__"]
+        if own["__slots__"] and not cls.__dictoffset__ and not hasattr(cls, "__setstate__"):
+            attributes["__setstate__"] = _FILL_SLOTS
+
+
+def _fill_slots(self: Any, state: Any) -> None:
+    """Restore an object with slots, even from a pickle that also has its attributes as a dictionary.
+
+    Up to 0.8.0, the objects in a worker had such a dictionary. Checkpoints and the user's own files keep that form.
+    """
+    for base in type(self).__mro__:  # A subclass may inherit a method of its own from another base.
+        own = vars(base).get("__setstate__")
+        if own is not None and getattr(own, "__name__", "") != "_fill_slots":
+            own(self, state)
+            return
+    attributes, slots = state if type(state) is tuple else (state, None)
+    if hasattr(self, "__dict__"):
+        vars(self).update(attributes or {})
+    for name, value in (slots or {}).items():
+        setattr(self, name, value)
+
+
+# This copy cannot be imported, so it travels by value, and works in older pools too.
+_FILL_SLOTS: Final = FunctionType(_fill_slots.__code__, {"__builtins__": __builtins__})

@@ -1,0 +1,48 @@
+"""Warns about the attributes of a dataclass that are not fields, and therefore do not arrive as they were sent.
+
+The receiver calls the class with the fields, so `__post_init__` sets such attributes again. That is harmless if it
+gives them the same values. It is also taken to be harmless if it gives them new values each time, such as the time.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from functools import lru_cache
+from typing import Any, Final
+
+from ...common.warnings import warn_once
+
+_SCALARS: Final = frozenset({type(None), bool, int, float, complex, str, bytes})
+
+
+def warn_of_lost_attributes(sent: Any, arrived: Any) -> None:
+    """Compare a dataclass with the object that the receiver would build. Private attributes count as caches."""
+    cls = type(sent)
+    judged = _get_judged(cls)
+    for name, value in [*getattr(sent, "__dict__", {}).items()]:
+        if name in judged or name.startswith("_") or not _differs(value, vars(arrived).get(name)):
+            continue
+        judged.add(name)
+        is_cached = hasattr(getattr(cls, name, None), "__get__")  # It belongs to a `cached_property`, for example.
+        if not is_cached and (name not in vars(arrived) or not _is_new_each_time(sent, arrived, name)):
+            warn_once(f"{cls.__name__}.{name} is not a field, so it arrives changed or not at all: make it a field")
+
+
+@lru_cache(maxsize=1_000)
+def _get_judged(cls: type) -> set[str]:
+    """Return the names that need no further look. The caller adds to them."""
+    return {field.name for field in dataclasses.fields(cls)}
+
+
+def _differs(first: Any, second: Any) -> bool:
+    """Return whether two values clearly differ. Other objects than scalars and containers may not be comparable."""
+    if first is None or second is None:
+        return first is not second
+    if type(first) is type(second) and isinstance(first, list | tuple | dict | set | frozenset):
+        return len(first) != len(second)
+    return {type(first), type(second)} <= _SCALARS and first != second and first == first
+
+
+def _is_new_each_time(sent: Any, arrived: Any, name: str) -> bool:
+    again = type(sent)(**{field.name: getattr(sent, field.name) for field in dataclasses.fields(sent) if field.init})
+    return _differs(vars(arrived)[name], vars(again).get(name))

@@ -1,0 +1,40 @@
+"""Unpickles results, including the objects with slots that workers stored up to 0.8.0.
+
+Those workers gave such an object a dictionary too, which the program's own class cannot take.
+"""
+
+from __future__ import annotations
+
+import io
+import pickle
+from pickle import _Unpickler
+from typing import Any
+
+
+def load_result(source: Any) -> Any:
+    """Unpickle a result from bytes or from a file."""
+    is_file = hasattr(source, "read")
+    start = source.tell() if is_file and source.seekable() else None
+    try:
+        return pickle.load(source) if is_file else pickle.loads(source)
+    except AttributeError as error:
+        if error.name != "__dict__":
+            raise
+        if is_file and start is None:
+            error.add_note("An earlier version of Penstock may have stored this result. Submit it with reuse=False.")
+            raise
+    file = source if is_file else io.BytesIO(source)
+    file.seek(start or 0)
+    return _SlotFiller(file).load()
+
+
+class _SlotFiller(_Unpickler):
+    """Python's slower unpickler, which lets a subclass change how objects get their state."""
+
+    def _build(self: Any) -> None:
+        made, state = self.stack[-2:]
+        if type(state) is tuple and not hasattr(made, "__dict__") and not hasattr(made, "__setstate__"):
+            self.stack[-1] = None, state[1]
+        self.load_build()
+
+    dispatch = _Unpickler.dispatch | {pickle.BUILD[0]: _build}
