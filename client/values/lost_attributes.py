@@ -17,7 +17,7 @@ _SCALARS: Final = frozenset({type(None), bool, int, float, complex, str, bytes})
 
 def warn_of_lost_attributes(sent: Any, arrived: Any) -> None:
     """Compare a dataclass with the object that the receiver would build. Private attributes count as caches."""
-    cls = type(sent)
+    cls: Any = type(sent)
     judged = _get_judged(cls)
     for name, value in [*getattr(sent, "__dict__", {}).items()]:
         if name in judged or name.startswith("_") or not _differs(value, vars(arrived).get(name)):
