@@ -9,7 +9,7 @@ own. `pool/` provides these, and the simulated pool in `tests/laws/pools/` repla
 | `intake.py` | selects the leased jobs that the pool can run |
 | `call_ends.py`, `verdicts.py` | charge each call to its queue, and decide what happens to its jobs |
 | `search_turns.py` | lets the search for a bad job take turns with other work |
-| `culprits.py`, `shared_retries.py` | decide which retries run apart, and which of their failures count |
+| `culprits.py` | decides which retries run apart |
 | `renewals.py`, `harmless.py` | decide which retries may get a new process, and which failures are no reason for one |
 | `chunks.py`, `concurrent_load.py` | choose which ranks get which jobs next |
 | `batch_sizes.py`, `batch_rules.py` | learn how many jobs a call of a batch task should get, and apply that size |

@@ -16,7 +16,6 @@ from ..protocol.job_errors import as_shared
 from .batch_sizes import BatchSizer
 from .pool_jobs import PoolJobs
 from .rank_load import Assignment
-from .shared_retries import SharedRetries
 from .verdicts import How, Sizing, Verdict, decide, have_all_failed
 
 log = logging.getLogger("penstock")
@@ -54,7 +53,6 @@ class CallEnds:
     def __init__(self, jobs: PoolJobs) -> None:
         self._jobs = jobs
         self._scheduler, self._in_flight = jobs.scheduler, jobs.in_flight
-        self._shared_retries = SharedRetries(jobs.source)
         self._logged_s = -math.inf
 
     def report(self, end: CallEnd) -> None:
@@ -141,8 +139,6 @@ class CallEnds:
             # MPI ranks that fail together may have just one job each, so that no rank has seen a whole list fail.
             if len(chunk.processes) > 1 and have_all_failed(faults, end.size):
                 faults = [*map(as_shared, faults)]
-        if group.batch_max and (faults or group.is_last):
-            self._shared_retries.note_call(group, end.size, faults)
         self._settle(end, end.seconds, end.results, faults)
 
     def _fail(self, end: CallEnd, seconds: float) -> None:
@@ -162,7 +158,7 @@ class CallEnds:
         culprits = [fault for fault in faults if fault.is_culprit]
         end.record()
         if is_last_failure and not culprits:
-            self._scheduler.batches.note_last_failure(end.chunk.chunk, self._shared_retries.is_own(group, faults[0]))
+            self._scheduler.batches.note_last_failure(end.chunk.chunk)
         else:
             self._scheduler.batches.note_end(end.chunk.chunk, end.size, bool(culprits))
         self._scheduler.ended(end.chunk.chunk, end.size, seconds)
@@ -182,7 +178,7 @@ class CallEnds:
         if end.chunk.is_alone:
             return []
         if end.how is How.RETURNED:
-            faults = [it for it in faults if it.is_of_task and not self._shared_retries.is_own(group, it)]
+            faults = [it for it in faults if it.is_of_task]
         failed = (it.place for it in faults if not (it.interrupted or it.is_put_back or it.is_cancelled))
         return [place for place in failed if not is_cancelled(group.messages[place])]
 

@@ -10,7 +10,8 @@ This takes about log2(n) rounds, whereas running each job alone would take n.
 A process that a failure may have broken is in **doubt** (`rank/recent_failures.py`). It gets no last attempts, and is
 replaced once it is idle. Meanwhile it goes on taking other jobs, because their success ends the doubt. Under a steady
 load, a broken process would never be idle. So after DOUBTED_CALLS calls it gets no more jobs, unless it has a job that
-runs much longer than those calls. It has to wait for that job in any case.
+runs much longer than those calls. It has to wait for that job in any case, and meanwhile gets single jobs at growing
+intervals, and no retries. So an outage costs only a few jobs one attempt each.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from .in_flight import Group
 
 DOUBTED_CALLS: Final = 3
 DRAIN_MIN_S: Final = 1.0
+PROBE_MIN_MS, PROBE_MAX_MS = 50, 1000
 
 
 @dataclass(slots=True)
@@ -43,10 +45,26 @@ class Doubt:
     tasks: Collection[str] = ()
     calls: int = 0  # The number of calls that have ended since then, or since the latest success of these tasks.
     longest_s: float = 0.0
+    probe_ms: int = 0  # The time at which the next single job may start.
+    interval_ms: int = PROBE_MIN_MS
 
     def note_call(self, task: str, seconds: float, has_succeeded: bool) -> None:
-        self.calls = 0 if has_succeeded and task in self.tasks else self.calls + 1
+        self.calls += 1
         self.longest_s = max(self.longest_s, seconds)
+        if has_succeeded and task in self.tasks:
+            self.calls, self.probe_ms, self.interval_ms = 0, 0, PROBE_MIN_MS
+
+    def note_start(self, task: str, now_ms: int) -> None:
+        if self.is_probing(task):
+            self.probe_ms, self.interval_ms = now_ms + self.interval_ms, min(2 * self.interval_ms, PROBE_MAX_MS)
+
+    def limit_room(self, task: str, room: int, now_ms: int) -> int:
+        """Return how many jobs may start now, if the process has free slots for `room` jobs."""
+        return min(room, int(now_ms >= self.probe_ms)) if self.is_probing(task) else room
+
+    def is_probing(self, task: str) -> bool:
+        """Return whether the process gets only single jobs of this task."""
+        return self.calls >= DOUBTED_CALLS and task in self.tasks
 
     def should_drain(self, oldest_s: float) -> bool:
         """Return whether the process should get no jobs. Its oldest job has been running for `oldest_s`."""

@@ -3,7 +3,7 @@
 - A **culprit** has made a whole call of a batch task fail. Finding it takes a dozen failed calls, each of which may
   restart the MPI ranks. If its retries joined new batches, it would be searched for again. So they run alone.
 - Jobs that have failed together with their whole list may be innocent. They share their last attempts only with each
-  other, and `shared_retries.py` decides whether a failure counts there.
+  other. A failure counts there only once the job has run alone.
 - The last attempts of a concurrent task get their own chunks, which do not go to a process that may be broken.
 """
 
@@ -60,12 +60,15 @@ class Culprits:
         apart = group._replace(messages=single, is_single=True), group._replace(messages=shared, is_last=True)
         return [each for each in (*apart, group._replace(messages=others)) if each.messages]
 
-    def separate_concurrent(self, group: Group) -> list[Group]:
-        """Cut a group of concurrent jobs wherever last attempts begin or end. The jobs keep their order."""
+    def separate_concurrent(self, group: Group, is_probing: bool) -> list[Group]:
+        """Cut a group of concurrent jobs wherever last attempts begin or end. The jobs keep their order.
+
+        While a process `is_probing`, all retries are treated as last attempts.
+        """
         last, only = self._source.find_last_retries(group.messages), self._source.find_only_attempts(group.messages)
-        if not (last or only):
+        if not (last or only or is_probing):
             return [group]
         jobs = self._source.metadata_of(group.messages).each()
-        are_last = (job.offset in (last if job.failures else only) for job in jobs)
+        are_last = ((is_probing or job.offset in last) if job.failures else job.offset in only for job in jobs)
         parts = groupby(zip(are_last, group.messages, strict=True), itemgetter(0))
         return [group._replace(messages=[each for _, each in part], is_last=is_last) for is_last, part in parts]

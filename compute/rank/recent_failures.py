@@ -34,6 +34,10 @@ class _Doubt:
     rounds: int = 0
 
 
+def _is_of_job(failure: Failure | None, queue: str, offset: int) -> bool:
+    return failure is not None and (failure.queue, failure.offset) == (queue, offset)
+
+
 class RecentFailures:
     """The latest failures of this process. They are numbered, and `count` is the latest number. Thread-safe.
 
@@ -112,11 +116,21 @@ class RecentFailures:
                 return True
             for number, (failure, is_suspect) in enumerate(self._list_between(excused, self.count), excused + 1):
                 if is_suspect and (task, failure) not in self._harmless:
-                    if failure is None or (failure.queue, failure.offset) != (queue, offset):
+                    if not _is_of_job(failure, queue, offset) or self._follows_other_job(task, number, queue, offset):
                         return True
                 elif self._excused.get(task, 0) == number - 1:
                     self._excused[task] = number
             return False
+
+    def _follows_other_job(self, task: str, number: int, queue: str, offset: int) -> bool:
+        """Return whether a job's failure came right after that of another job, which may have done harm after all.
+
+        A process survives a job that leaks a connection, until one of its attempts takes the last connection.
+        """
+        at = len(self._noted) - (self.count - number) - 2
+        if at < 0 or number - 1 <= self._survived.get(task, 0):
+            return False
+        return self._noted[at].is_suspect and not _is_of_job(self._noted[at].failure, queue, offset)
 
     def _list_between(self, first: int, last: int) -> Iterable[_Noted]:
         """Return the remembered failures after the number `first`, up to and including the number `last`."""

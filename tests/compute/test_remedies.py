@@ -54,9 +54,31 @@ def test_a_broken_worker_with_a_long_job_kills_no_job_even_if_it_has_a_single_at
     submit_steadily(run, range(100, 300, 2), 0.05)
     submit_steadily(run, range(101, 300, 2), 0.05, max_failures=1)
     run.events.run_for(20)
-    assert {len(run.history.calls_of[job]) for job in range(100, 300, 2)} == {4}, "waiting jobs hold no slot"
+    calls = [len(run.history.calls_of[job]) for job in range(100, 300)]
+    assert 10 < sum(calls) < 30, "the worker tries one job in a second"
+    assert max(calls) == 1
     run.is_released = True
     run.finish(10)
+    assert list_dead(run) == [10]
+
+
+class LeaksAConnection(Program):
+    connections = 3
+
+    def results_of(self, jobs):
+        if not self.connections:
+            raise TimeoutError("no connection is free")
+        if jobs[0] in self.plan.bad_set:
+            self.connections -= 1
+            raise ValueError("invalid")
+        return super().results_of(jobs)
+
+
+def test_a_job_that_fails_right_after_a_harmless_failure_gets_a_new_process():
+    run = start(LeaksAConnection, [0, 10, 1], bad=[10], max_failures=3, retry_delay=1)
+    wait_for(run, [0, 10, 1], 10)
+    run.add(2)
+    run.finish()
     assert list_dead(run) == [10]
 
 
@@ -110,6 +132,14 @@ class RollsBackCustomers(Program):
         return [ValueError("refused") if job % 101 in failed else 2 * job for job in jobs]
 
 
+class RollsBackRarely(Program):
+    """Among many invalid rows, a few have a valid row of the same customer, which is not their neighbour."""
+
+    def results_of(self, jobs):
+        are_bad = (job % 10 == 9 or (job % 200 == 195 and job + 4 in jobs) for job in jobs)
+        return [ValueError("refused") if is_bad else 2 * job for job, is_bad in zip(jobs, are_bad, strict=True)]
+
+
 class FailsOnceAndThenWithItsList(Program):
     def results_of(self, jobs):
         if self._mark_seen(jobs):
@@ -122,6 +152,7 @@ class FailsOnceAndThenWithItsList(Program):
     [
         (RollsBackNeighbours, [702, *range(9, 1000, 10)]),
         (RollsBackCustomers, [*range(400, 1000, 24)]),
+        (RollsBackRarely, [*range(9, 1000, 10)]),
         (FailsOnceAndThenWithItsList, [500]),
     ],
 )
@@ -139,12 +170,12 @@ def test_a_good_job_that_has_failed_with_its_whole_list_survives_a_shared_last_a
     ("trouble", "bad", "attempts"),
     [("return_error", range(9, 1000, 10), 3), ("outage", [100], 2), ("fail_list", [50], 3)],
 )
-def test_last_retries_share_calls(kind, ranks, trouble, bad, attempts):
+def test_of_the_last_retries_only_bad_jobs_need_their_own_calls(kind, ranks, trouble, bad, attempts):
     parts = {"trouble": trouble, "bad": [*bad], "max_failures": attempts, "retry_delay": 1}
     run = start(jobs=range(1000), kind=kind, ranks=ranks, **parts)
     run.finish()
     assert list_dead(run) == ([] if trouble == "outage" else [*bad])
-    assert len(run.history.calls) / ranks <= 60
+    assert len(run.history.calls) / ranks <= 60 + len(list_dead(run))
 
 
 def test_a_shared_last_attempt_never_includes_a_job_with_one_attempt():

@@ -9,7 +9,7 @@ from math import inf
 
 from .history import Call, History
 
-SAMPLE_CALLS = 40  # These calls may be spent on finding out whether the errors in a list belong to single jobs.
+SEARCH_CALLS = 20  # These calls may be spent on halving the last attempts.
 
 
 def starts(history: History) -> Iterator[str]:
@@ -59,8 +59,8 @@ def _name_failures(call: Call) -> list[tuple[str, int, str]]:
 def calls(history: History) -> Iterator[str]:
     """If calls have a fixed cost, the retries after returned errors or an outage share calls.
 
-    Each round of retries needs at most twice as many calls as the first attempts. A bad job costs two more calls if it
-    never failed between two jobs that succeeded, since a neighbour may then be the cause of its error.
+    Each round of retries needs at most twice as many calls as the first attempts. A bad job costs one more call,
+    since only a call of its own can prove that no other job is the cause of its error.
     """
     plan = history.plan
     is_simple = (plan.cost, plan.event, plan.pools) == ("fixed", "none", 1) and plan.sharing != "keys"
@@ -69,11 +69,7 @@ def calls(history: History) -> Iterator[str]:
     parts = history.of_main_task()
     whole = [call for call in parts if call.jobs and call.jobs[0] == call.shared[0]]
     first = sum(any(history.calls_of[job][0].start >= call.start for job in call.jobs) for call in whole)
-    unclear = set(filter(plan.must_die, plan.bad))
-    for call in (call for call in parts if call.done):
-        is_bad = [False, *map(plan.must_die, call.shared), False]
-        unclear -= {job for at, job in enumerate(call.shared) if not (is_bad[at] or is_bad[at + 2])}
-    most = 2 * (plan.max_failures - 1) * first + 2 * len(unclear) + SAMPLE_CALLS
+    most = 2 * (plan.max_failures - 1) * first + sum(map(plan.must_die, plan.bad)) + SEARCH_CALLS
     if len(whole) - first > most:
         yield f"the retries took {len(whole) - first} calls, and the first attempts {first}"
 

@@ -77,8 +77,10 @@ def busy(history: History) -> Iterator[str]:
     - A pool that has failed ten jobs in a row while another host succeeded may pause for as long as it has failed.
     - A worker in which a stopped attempt has left a thread or an executor's call has no room until its running jobs
       have finished.
+    - Neither has a worker that repeats a job in the search for the cause of a crash.
     - The only rank of a pool takes no more concurrent jobs while a job of another task is waiting for it.
     - A concurrent worker that has failed a job has no room for last retries, until a later call has succeeded there.
+      After three failures, that applies to all retries.
     """
     since = history.now - history.patience_s
     if history.changed < since and (due := [job for job, at in start_times(history).items() if at < since]):

@@ -10,6 +10,7 @@ from .plan import LATER_S, NEWCOMER
 HOST_WAITS_S = (5, 20, 80)
 BAD_HOST_JOBS = 10
 QUIET_S = 0.3
+DOUBTED_CALLS = 3
 
 
 def start_times(history: History) -> dict[int, float]:
@@ -19,8 +20,10 @@ def start_times(history: History) -> dict[int, float]:
         if NEWCOMER in jobs and plan.ranks == 1:
             return {}
         jobs = [job for job in jobs if job != NEWCOMER]
-    last = {job for job in jobs if history.failures_of(job) >= plan.max_failures - 1 > 0}
-    return _find_times(history, [job for job in jobs if job not in last], False) | _find_times(history, last, True)
+    retries = {job for job in jobs if history.failures_of(job)}
+    last = {job for job in retries if history.failures_of(job) >= plan.max_failures - 1}
+    groups = ([job for job in jobs if job not in retries], inf), (retries - last, DOUBTED_CALLS), (last, 1)
+    return {job: at for group, failures in groups for job, at in _find_times(history, group, failures).items()}
 
 
 def is_quiet(history: History) -> bool:
@@ -29,9 +32,10 @@ def is_quiet(history: History) -> bool:
     return history.now - history.changed >= QUIET_S and all(at >= soon for at in start_times(history).values())
 
 
-def _find_times(history: History, jobs: Iterable[int], are_last: bool) -> dict[int, float]:
+def _find_times(history: History, jobs: Iterable[int], failures: float) -> dict[int, float]:
+    """A concurrent worker may refuse these jobs after this many `failures` without a success."""
     serving = (name for name, pool in history.pools.items() if pool.state == "serving")
-    free = [name for name in serving if _has_room(history, name, are_last)]
+    free = [name for name in serving if _has_room(history, name, failures)]
     if not free:
         return {}
     hosts = {pool.host for pool in history.pools.values() if pool.state != "stop"}
@@ -45,22 +49,25 @@ def _find_times(history: History, jobs: Iterable[int], are_last: bool) -> dict[i
     return {job: min(start_time(job, pool) for pool in free) for job in jobs}
 
 
-def _has_room(history: History, pool: str, is_last: bool) -> bool:
+def _has_room(history: History, pool: str, failures: float) -> bool:
     loads = Counter(call.pid for call in history.running() if call.pool == pool)
     if history.plan.is_mpi:
         return not loads
     return len(loads) < history.plan.ranks or any(
-        load < history.plan.concurrency and _accepts(history, pid, is_last) for pid, load in loads.items()
+        load < history.plan.concurrency and _accepts(history, pid, failures) for pid, load in loads.items()
     )
 
 
-def _accepts(history: History, pid: int, is_last: bool) -> bool:
+def _accepts(history: History, pid: int, failures: float) -> bool:
     plan, calls = history.plan, history.in_process(pid)
     failed = [call for call in calls if call.has_failed]
     if plan.hang_in in ("thread", "executor") and any(plan.must_die(call.jobs[0]) for call in failed):
         return False
+    running = [call.jobs[0] for call in calls if call.is_running]
+    if any(call.end is None and not call.is_running for job in running for call in history.calls_of[job]):
+        return False
     success = max((call.start for call in calls if call.done), default=0)
-    return not (is_last and any(call.over > success for call in failed))
+    return sum(call.over > success for call in failed) < failures
 
 
 def _due_time(history: History, job: int) -> float:
@@ -82,6 +89,9 @@ def _host_wait_s(history: History, job: int, host: str) -> float:
 
 def _pause_end(history: History, pool: str) -> float:
     calls, host = history.in_pool(pool), history.pools[pool].host
+    running = [call.jobs[0] for call in calls if call.is_running]
+    if any(call.end is None and not call.is_running for job in running for call in history.calls_of[job]):
+        return False
     success = max((call.start for call in calls if call.done), default=0)
     streak = [call for call in calls if call.has_failed and call.over > success]
     if len({job for call in streak for job in call.jobs}) < BAD_HOST_JOBS:

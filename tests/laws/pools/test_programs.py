@@ -16,7 +16,8 @@ REVEALING = {
     "LEASES": ("leases", {"kind": "plain", "trouble": "none", "cost": "quick", "slow": 30, "count": 3000}),
     "SLOTS": (
         "busy",
-        {"kind": "async", "trouble": "raise", "spread": "10%", "cost": "straggler", "ranks": 1, "retry_delay": 0},
+        {"kind": "async", "trouble": "raise", "spread": "10%", "cost": "straggler", "ranks": 1, "retry_delay": 0}
+        | {"slots": 4},
     ),
 }
 
