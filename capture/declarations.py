@@ -74,7 +74,7 @@ def _list_decorators(cls: Any) -> Iterator[object]:
 
 
 def _list_members(cls: Any, names: Set[str]) -> Iterator[object]:
-    if len(cls.__members__) > len(cls) and (issubclass(cls, Flag) or "__members__" in names):
+    if len(cls.__members__) > len(cls) and (issubclass(cls, Flag) or names & {"__members__", "KeyError"}):
         yield "aliases"
     # If the enum has its own `__new__`, a member is more than its value.
     if isinstance(vars(cls).get("_new_member_"), FunctionType):

@@ -63,6 +63,7 @@ def find(key: str, sent: Any) -> Any:
     used = (classes or {}).get(name, {})
     if id(sent) in used:
         return sent
+    used = {key: each for key, each in used.items() if not any(_replaces(it, each[0]) for it, _ in used.values())}
     found = [cls for cls, own in used.values() if len(used) == 1 or own == digest] if used else _named(name)
     if len(found) == 1:
         return found[0]
@@ -70,6 +71,13 @@ def find(key: str, sent: Any) -> Any:
         return sent
     problem = "has several classes" if used or found else "has no class"
     raise NotFound(f"the result refers to {name.partition(':')[2]}, and this program {problem} of that name", hint)
+
+
+def _replaces(cls: Any, draft: Any) -> bool:
+    """Return whether `dataclass(slots=True)` has made `cls` from `draft`, to which its methods may still refer."""
+    own, its = (getattr(each, "__dict__", {}) for each in (cls, draft))
+    is_copy = own.get("__dataclass_fields__", cls) is its.get("__dataclass_fields__")
+    return is_copy and "__slots__" in own and "__slots__" not in its
 
 
 def _name_of(cls: Any) -> str:

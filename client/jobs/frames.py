@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from ...common.errors import InvalidArgument
 from ...common.installation import install_hint
+from ...common.spreadsheets.csv_writer import LateName
 from ...common.text.json_values import jsonable, list_of
 
 MOMENTS: Final = ("job.started", "job.ended")
@@ -65,7 +66,8 @@ def _plain(value: Any) -> Any:
 def _columns(rows: Iterable[Mapping[str, Any]]) -> dict[str, list[Any]]:
     """Turn rows into columns of equal length, with None where a row has no value."""
     listed = [*rows]
-    columns = {name: [row.get(name) for row in listed] for name in {name: None for row in listed for name in row}}
+    names = sorted({name: None for row in listed for name in row}, key=lambda name: type(name) is LateName)
+    columns = {str(name): [row.get(name) for row in listed] for name in names}
     columns["status"] = [*map(str, columns.get("status", ()))]
     for name in columns.keys() & MOMENTS:
         columns[name] = [each and datetime.fromisoformat(each) for each in columns[name]]

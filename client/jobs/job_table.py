@@ -8,6 +8,7 @@ from enum import Enum
 from functools import partial
 from typing import Any, Final
 
+from ...common.spreadsheets.csv_writer import LateName
 from ...common.text.json_values import with_string_keys
 from ...common.units import datetime_of
 from ...protocol.headers import CALL, PICKLED
@@ -137,14 +138,13 @@ def _columns_of_call(job: JobRow, of_result: dict[str, Any]) -> dict[str, Any]:
         return of_result
     function, parameters = job.call.partition("(")[0], job.parameters or {}
     columns: dict[str, Any] = {"job.function": function}
-    further: dict[str, Any] = {}
     for name, value in parameters.items():
-        cells = further if name in getattr(parameters, "further", ()) else columns
-        cells[f"call.{name}" if name in _TAKEN or name.startswith(("job.", "result.")) else name] = value
+        column = f"call.{name}" if name in _TAKEN or name.startswith(("job.", "result.")) else name
+        columns[LateName(column) if name in getattr(parameters, "further", ()) else column] = value
     columns |= of_result
     if job.call != format_call(function, parameters):  # A parameter such as a list has no column of its own.
         columns["job.call"] = job.call
-    return columns | further
+    return columns
 
 
 def _columns_of_run(run: JobRun) -> dict[str, Any]:

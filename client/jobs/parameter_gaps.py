@@ -20,7 +20,8 @@ class ParameterGaps:
         """Count the next row. `is_described` means that the row needs the column `job.call`."""
         self._described += is_described
         if job.call:
-            self._rows[job.call.partition("(")[0]][frozenset(job.parameters or ())] += 1
+            names = frozenset(job.parameters or ()).difference(getattr(job.parameters, "further", ()))
+            self._rows[job.call.partition("(")[0]][names] += 1
 
     @property
     def notes(self) -> list[str]:

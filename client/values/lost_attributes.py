@@ -7,11 +7,14 @@ gives them the same values. It is also taken to be harmless if it gives them new
 from __future__ import annotations
 
 import dataclasses
+import sys
 from functools import lru_cache
+from itertools import islice
 from typing import Any, Final
 
 from ...common.warnings import warn_once
 
+ITEMS_MAX: Final = 20  # Only the first items of a container are compared, because that happens for each job.
 _SCALARS: Final = frozenset({type(None), bool, int, float, complex, str, bytes})
 
 
@@ -34,13 +37,19 @@ def _get_judged(cls: type) -> set[str]:
     return {field.name for field in dataclasses.fields(cls)}
 
 
-def _differs(first: Any, second: Any) -> bool:
-    """Return whether two values clearly differ. Other objects than scalars and containers may not be comparable."""
+def _differs(first: Any, second: Any, depth: int = 3) -> bool:
+    """Return whether two values clearly differ. Objects of other types than these may not be comparable."""
+    kind = type(first)
     if first is None or second is None:
         return first is not second
-    if type(first) is type(second) and isinstance(first, list | tuple | dict | set | frozenset):
-        return len(first) != len(second)
-    return {type(first), type(second)} <= _SCALARS and first != second and first == first
+    if kind is type(second) and kind is getattr(sys.modules.get("numpy"), "ndarray", None):
+        return first.shape != second.shape or not (first.dtype.hasobject or first.tobytes() == second.tobytes())
+    if kind is type(second) and isinstance(first, list | tuple | dict | set | frozenset):
+        if len(first) != len(second) or not depth or isinstance(first, set | frozenset):
+            return len(first) != len(second)
+        pairs = zip(*(each.items() if isinstance(each, dict) else each for each in (first, second)), strict=True)
+        return any(_differs(one, other, depth - 1) for one, other in islice(pairs, ITEMS_MAX))
+    return {kind, type(second)} <= _SCALARS and first != second and first == first
 
 
 def _is_new_each_time(sent: Any, arrived: Any, name: str) -> bool:

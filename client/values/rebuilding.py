@@ -65,7 +65,7 @@ def needs_rebuilding(annotation: Any, seen: tuple[Any, ...] = ()) -> bool:
     cls, inner = typing.get_origin(annotation) or annotation, [*typing.get_args(annotation)]
     if annotation in seen or cls is typing.Literal:
         return any(isinstance(each, Enum) for each in inner)
-    if isinstance(cls, type) and (cls is os.PathLike or is_converted(cls)):
+    if isinstance(cls, type) and (cls is os.PathLike or is_converted(cls) or _is_time_of_pandas(cls)):
         return True
     if typing.is_typeddict(cls) or _is_named_tuple(cls):
         inner += _hints_of_class(cls).values()
@@ -127,6 +127,8 @@ class Rebuilder:
         if isinstance(cls, type):
             if is_converted(cls) and type(plain) is cls:
                 return plain
+            if isinstance(plain, datetime | timedelta) and _is_time_of_pandas(cls):
+                return cls(plain)
             if is_model(cls):
                 return self._model(plain, cls)
             if issubclass(cls, Enum):
@@ -266,6 +268,11 @@ def _is_named_tuple(cls: Any) -> bool:
 
 def _is_time(annotation: Any) -> bool:
     return annotation in (datetime, date, time, timedelta)
+
+
+def _is_time_of_pandas(annotation: Any) -> bool:
+    pandas = sys.modules.get("pandas")
+    return any(annotation is getattr(pandas, name, ...) for name in ("Timestamp", "Timedelta"))
 
 
 def _is_foreign(annotation: Any) -> bool:

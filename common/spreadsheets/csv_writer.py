@@ -28,7 +28,7 @@ MISREAD: Final = re.compile(
     re.IGNORECASE | re.DOTALL,
 )
 CUT: Final = re.compile(r"\.\.\. \d+ characters left out\Z")
-_ROW: Final = struct.Struct("<4Q")  # The numbers of cells and of bytes in the two parts of a row.
+_ROW: Final = struct.Struct("<6Q")  # The numbers of cells and of bytes in the three parts of a row.
 
 
 class Text(str):
@@ -64,6 +64,12 @@ def _cell(value: Any, warnings: set[str] | None = None) -> tuple[str | int | flo
     return f"'{text}" if MISREAD.fullmatch(text) else text, is_cut
 
 
+class LateName(str):
+    """The name of a column that follows all other columns of a table."""
+
+    __slots__ = ()
+
+
 class Spreadsheet:
     """Collects rows for a CSV file. Use it as a context manager.
 
@@ -74,31 +80,35 @@ class Spreadsheet:
     def __init__(self) -> None:
         self.shortened = 0
         self.warnings: set[str] = set()
-        self._columns: dict[str, None] = {}  # Used as an ordered set.
-        self._appended: dict[str, None] = {}
+        self._parts: tuple[list[str], ...] = [], [], []  # The ordinary, the appended and the late columns.
+        self._names: set[str] = set()
         self._rows = TemporaryFile(buffering=1 << 20)  # noqa: SIM115  # closed by __exit__
 
     def add(self, row: Mapping[str, Any], appended: Mapping[str, Any] | None = None) -> None:
-        """Add a row, given as a mapping from column names to values. Columns of `appended` follow all others."""
-        if appended and not appended.keys() <= self._appended.keys():
-            self._appended |= dict.fromkeys(name for name in appended if name not in self._columns)
-        if not row.keys() <= self._columns.keys():
-            self._columns |= dict.fromkeys(name for name in row if name not in self._appended)
-        get = {**row, **appended}.get if appended else row.get
-        line = self._line(map(get, self._columns))
-        rest = b"," + self._line(map(get, self._appended)) if self._appended else b""
-        self._rows.write(_ROW.pack(len(self._columns), len(line), len(self._appended), len(rest)))
-        self._rows.write(line)
-        self._rows.write(rest)
+        """Add a row, given as a mapping from column names to values. Columns of `appended` follow those of `row`."""
+        cells = {**row, **appended} if appended else row
+        if not cells.keys() <= self._names:
+            for part, names in (1, appended or ()), (0, row):
+                for name in (name for name in names if name not in self._names):
+                    self._parts[2 if type(name) is LateName else part].append(name)
+                    self._names.add(name)
+        first, second, third = self._parts
+        line = self._line(map(cells.get, first))
+        more = b"," + self._line(map(cells.get, second)) if second else b""
+        late = b"," + self._line(map(cells.get, third)) if third else b""
+        self._rows.write(_ROW.pack(len(first), len(line), len(second), len(more), len(third), len(late)))
+        self._rows.write(line + more + late)
 
     def lines(self) -> Iterator[bytes]:
         """Yield the lines of the CSV file in UTF-8, with their line endings."""
-        yield codecs.BOM_UTF8 + self._line(self._columns | self._appended) + b"\r\n"
+        (first, second, third), read = self._parts, self._rows.read
+        yield codecs.BOM_UTF8 + self._line(map(str, [*first, *second, *third])) + b"\r\n"
         self._rows.seek(0)
-        while head := self._rows.read(_ROW.size):
-            cells, size, more, rest = _ROW.unpack(head)
-            gap, end = b"," * (len(self._columns) - max(cells, 1)), b"," * (len(self._appended) - more) + b"\r\n"
-            yield self._rows.read(size) + (gap + self._rows.read(rest) + end)
+        while head := read(_ROW.size):
+            cells, size, more, more_size, late, late_size = _ROW.unpack(head)
+            line = read(size) + b"," * (len(first) - max(cells, 1))
+            line += read(more_size) + b"," * (len(second) - more)
+            yield line + read(late_size) + b"," * (len(third) - late) + b"\r\n"
 
     def _line(self, values: Iterable[Any]) -> bytes:
         """Join cells as the `csv` module does, which is several times slower because it examines each character."""

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from ...client.types.job_errors import ARGUMENTS_MAX, SAVED_ERROR, WithoutInit, arguments_of, keep_pickle
 from ...client.values.plain_values import is_converted
+from ...client.values.rebuilding import hints_of
 from ...common.errors import InvalidArgument, StorageFull, TooLarge
 from ...common.warnings import warn_once
 from ...protocol.large_values import InPieces, pack_stub
@@ -30,13 +31,15 @@ class Encoder:
 
     def __init__(self, task: Task[..., Any] | None = None) -> None:
         self._task = task
+        self._may_warn = task is not None
 
     def pack(self, result: Any, record: bytes = b"") -> bytes | InPieces:
         """Serialize a result. Raises ResultError."""
         if type(result) is InPieces:
             return result
-        if type(type(result)) is EnumType and self._task is not None and self._task._returns is None:
-            _warn_of_enum(self._task.name, result)
+        if type(type(result)) is EnumType and self._may_warn and self._task is not None:
+            self._may_warn = False
+            _warn_of_enum(self._task, result)
         try:
             try:
                 return pack(result, InPieces)
@@ -151,11 +154,11 @@ def _attach_pickle(error: Exception, to: Exception, running: Running | None) -> 
         running.first_job()._saved.save(SAVED_ERROR, lambda: data)
 
 
-def _warn_of_enum(task: str, member: Any) -> None:
+def _warn_of_enum(task: Task[..., Any], member: Any) -> None:
     """Warn that a member of a `StrEnum` or `IntEnum` loses its class. With an annotation, the submitter is warned."""
-    if isinstance(member, str | int | float):
+    if isinstance(member, str | int | float) and "return" not in hints_of(task.function):
         hint = f"annotate the task with `-> {type(member).__name__}`, and use @task(typed=True)"
-        warn_once(f"a result of {task} arrives as a plain value, and not as {type(member).__name__}: {hint}")
+        warn_once(f"a result of {task.name} arrives as a plain value, and not as {type(member).__name__}: {hint}")
 
 
 def _dumps(value: Any) -> bytes:

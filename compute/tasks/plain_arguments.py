@@ -13,7 +13,14 @@ from itertools import cycle, islice
 from typing import Any, Final
 
 from ...client.values.plain_values import is_converted
-from ...client.values.rebuilding import _UNIONS, _hints_of_class, _is_time, _unwrapped, needs_rebuilding
+from ...client.values.rebuilding import (
+    _UNIONS,
+    _hints_of_class,
+    _is_time,
+    _is_time_of_pandas,
+    _unwrapped,
+    needs_rebuilding,
+)
 from ...client.values.type_checks import check_of
 
 ITEMS_MAX: Final = 20  # Only the first items of a collection are tested, so that long lists stay cheap.
@@ -34,6 +41,8 @@ def is_left_plain(value: Any, hint: Any) -> bool:
         return all(is_left_plain(value, each) for each in inner if (check := check_of(each)) is None or check(value))
     if cls is typing.Literal:
         return all(isinstance(each, Enum) for each in inner)
+    if _is_time_of_pandas(cls):
+        return _is_time(type(value))
     if _is_time(cls) or cls is os.PathLike or (isinstance(cls, type) and is_converted(cls)):
         return isinstance(value, str | int | float | dict | list)
     if typing.is_typeddict(cls) and isinstance(value, dict):
