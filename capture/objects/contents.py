@@ -17,6 +17,7 @@ from typing import Any, Final
 from ...common.moved import stored_name
 from ..code.modules import attributes_of, codes_in, is_own, sources_of
 from ..code.statements import CACHE, MISSING, Key, has_identity, value_at
+from ..declarations import drop_random_hash
 from .definitions import is_dispatcher
 from .digests import Digester, hashed
 
@@ -182,7 +183,7 @@ class Contents(Digester):
             return self.of_all(name, value.__bases__, *members) if value.__module__ == "__main__" else hashed(name, ())
         if (table := dispatch_table(value)) is not None:
             return self.of_all("dispatch", *table.items())
-        code, namespace = value.__code__, value.__globals__
+        code, namespace = drop_random_hash(value.__code__), value.__globals__
         module = namespace.get("__name__")
         parts: list[Any] = [value.__defaults__, value.__kwdefaults__, *map(cell_value, value.__closure__ or ())]
         self.containers.append(vars(value))

@@ -354,8 +354,7 @@ class _Pickler(reducers.Pickler):
             obj.__module__ == "__main__" or getattr(obj.__wrapped__, "__globals__", None) is findings.main
         ):
             findings.has_cache = True
-            parameters = obj.cache_parameters()
-            return unpickling.cached, (obj.__wrapped__, parameters["maxsize"], parameters["typed"])
+            return _reduce_cache(obj)
         if type(obj) is functools.cached_property:  # Before Python 3.12, it has a lock, which cannot be pickled.
             return type(obj), (obj.func,), {"attrname": obj.attrname}
         if kind is object:
@@ -477,10 +476,17 @@ class _Writer(NamedTuple):
     write: Callable[[Any], object]
 
 
+def _reduce_cache(cache: Any) -> tuple[Any, ...]:
+    parameters = cache.cache_parameters()
+    return unpickling.cached, (cache.__wrapped__, parameters["maxsize"], parameters["typed"])
+
+
 class _ResultPickler(reducers.Pickler):
     def reducer_override(self, obj: Any) -> Any:
         if issubclass(type(obj), type) and (key := unpickling.received_key(obj)) is not None:
             return unpickling.class_of, (key,)
+        if type(obj) is CACHE and obj.__module__ == "__main__":
+            return _reduce_cache(obj)
         return _as_writable(obj) or super().reducer_override(obj)
 
     def _definition(self, obj: Any) -> Any:

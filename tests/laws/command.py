@@ -27,6 +27,8 @@ from .releases import release, rounds
 from .services import plan as service_plan
 from .services import run as service_run
 from .stage import HERE, Setup, Stage
+from .values import plan as value_plan
+from .values import run as value_run
 
 interrupted = threading.Event()
 
@@ -35,6 +37,12 @@ def play_jobs(plan, directory: Path, options: argparse.Namespace) -> dict[str, l
     setup = Setup(options.broker_python, options.pool_python, options.patience, options.bug, interrupted)
     with Stage(directory, setup) as stage:
         return job_run.play(plan, stage)
+
+
+def play_values(plan, directory: Path, options: argparse.Namespace) -> dict[str, list[str]]:
+    setup = Setup(options.broker_python, options.pool_python, bug=options.bug, interrupted=interrupted)
+    with Stage(directory, setup) as stage:
+        return value_run.play(plan, stage)
 
 
 def play_pools(plan, directory: Path, options: argparse.Namespace) -> dict[str, list[str]]:
@@ -54,6 +62,7 @@ SUBJECTS = {
     "jobs": (job_plan.draw_real, play_jobs),
     "pools": (job_plan.draw_simulated, play_pools),
     "services": (service_plan.draw, play_service),
+    "values": (value_plan.draw, play_values),
 }
 
 
@@ -63,10 +72,10 @@ def prepare_process() -> None:
 
 
 def make_executor(options: argparse.Namespace) -> Executor:
-    """Return threads for jobs, which mostly wait, and processes for simulations, which patch their interpreter."""
+    """Return threads that wait for real programs, and processes for simulations, which patch their interpreter."""
     cores = os.cpu_count() or 1
-    if options.subject == "jobs":
-        return ThreadPoolExecutor(options.parallel or 2 * cores)
+    if options.subject in ("jobs", "values"):
+        return ThreadPoolExecutor(options.parallel or (2 * cores if options.subject == "jobs" else cores))
     return ProcessPoolExecutor(options.parallel or cores, get_context("spawn"), prepare_process)
 
 
@@ -170,7 +179,8 @@ def main() -> int:
     parser = make_parser()
     options = parser.parse_args()
     of_real = ["patience", "broker_python", "pool_python"]
-    for name in {"jobs": ["reduce"], "pools": ["reduce", "against", *of_real], "services": of_real}[options.subject]:
+    unused = {"jobs": ["reduce"], "pools": ["reduce", "against", *of_real], "services": of_real}
+    for name in unused.get(options.subject, ["reduce", "against", "patience"]):
         if getattr(options, name) != parser.get_default(name):
             parser.error(f"--{name.replace('_', '-')} does not apply to {options.subject}")
     if options.against and (options.reduce or {options.broker_python, options.pool_python} != {sys.executable}):

@@ -70,9 +70,23 @@ class Stage:
 
     def start(self, name: str, python: str, arguments: list[str], **variables: str) -> None:
         """Start the command `penstock`, with its output in NAME.log."""
+        self._start(name, [python, "-m", "penstock", *arguments], variables)
+
+    def add_library(self) -> Path:
+        """Return a new directory whose modules count as installed."""
+        (library := self.directory / "site-packages").mkdir()
+        self._environment["PYTHONPATH"] += f"{os.pathsep}{library}"
+        return library
+
+    def run_script(self, name: str, script: str) -> None:
+        """Run a script, which has to succeed. It finds `name` in JOB_ID, which does not count as an input of calls."""
+        self._start(name, [sys.executable, script], {"JOB_ID": name, "PYTHONDONTWRITEBYTECODE": "1"})
+        assert self._processes[name].wait(5 * START_S) == 0, self._output(name)
+
+    def _start(self, name: str, command: list[str], variables: dict[str, str]) -> None:
         with (self.directory / f"{name}.log").open("w") as log:
             self._processes[name] = subprocess.Popen(
-                [python, "-m", "penstock", *arguments],
+                command,
                 cwd=self.directory,
                 env=self._environment | variables,
                 stdin=subprocess.DEVNULL,

@@ -1,0 +1,49 @@
+"""Sends the values of a generated program, and writes what has arrived to a file that is named after `JOB_ID`."""
+
+import json
+import os
+from concurrent.futures import ProcessPoolExecutor
+from multiprocessing import get_context
+from pathlib import Path
+
+import probe
+
+import penstock
+
+WAIT_S = 100
+
+
+def run_calls(rows):
+    if os.environ["JOB_ID"].startswith("control"):
+        executor = ProcessPoolExecutor(1, get_context("fork"))
+    else:
+        executor = penstock.Executor.local("study", max_workers=1)
+    with executor:
+        futures = [executor.submit(call, *[make()] * (role in ("argument", "echo"))) for _, role, call, make, _ in rows]
+        _save([(row[0], _read(future, row[1], row[4])) for row, future in zip(rows, futures, strict=True)])
+
+
+def _read(future, role, use):
+    """Return the description of a call's outcome, and the time at which it ran. A failed call is never reused."""
+    error = future.exception(WAIT_S)
+    if role == "error" and type(error) is LookupError:
+        return probe.observe(error.args[0], use), None
+    value, time = future.result() if error is None else (repr(error), None)
+    return probe.observe(value, use) if role in ("result", "echo") and error is None else value, time
+
+
+def run_jobs(rows):
+    found = []
+    for number, role, task, make in rows:
+        try:
+            result = task.enqueue(**{"v": make()} if role == "argument" else {}).result(timeout=WAIT_S)
+            described = result if role == "argument" else probe.describe(result, True)
+        except (penstock.InvalidArgument, penstock.JobFailed) as error:
+            kind = "InvalidArgument" if isinstance(error, penstock.InvalidArgument) else "JobFailed"
+            described = f"{kind}: {error}"
+        found.append((number, described, probe.describe(make(), True)))
+    _save(found)
+
+
+def _save(found):
+    Path(f"{os.environ['JOB_ID']}.json").write_text(json.dumps(found))
