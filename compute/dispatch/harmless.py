@@ -34,5 +34,5 @@ class HarmlessFailures:
 
         Last attempts also bring the latest findings, which may concern retries that the process has already run.
         """
-        own = (each for job in jobs.each() if job.failures for each in self._by_job.get((job.queue, job.offset), ()))
+        own = (each for job in jobs.each() for each in self._by_job.get((job.queue, job.offset), ()))
         return [*own, *self._latest] if jobs.last else [*own]
