@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import typing
+from datetime import datetime, timedelta
 from enum import Enum
 from itertools import cycle, islice
 from typing import Any, Final
@@ -42,7 +43,7 @@ def is_left_plain(value: Any, hint: Any) -> bool:
     if cls is typing.Literal:
         return all(isinstance(each, Enum) for each in inner)
     if _is_time_of_pandas(cls):
-        return _is_time(type(value))
+        return isinstance(value, datetime | timedelta)
     if _is_time(cls) or cls is os.PathLike or (isinstance(cls, type) and is_converted(cls)):
         return isinstance(value, str | int | float | dict | list)
     if typing.is_typeddict(cls) and isinstance(value, dict):

@@ -10,7 +10,9 @@ from types import SimpleNamespace
 import numpy
 import pytest
 
+from penstock.client.jobs.frames import to_pandas
 from penstock.client.jobs.result_cells import COLUMNS_MAX, ResultCells, plain_result
+from penstock.common.spreadsheets.csv_writer import LateName
 from penstock.protocol.headers import CALL
 
 JOB = SimpleNamespace(task=CALL, arguments=None)
@@ -132,3 +134,40 @@ def test_the_command_counts_the_rows_whose_parameters_have_no_cell(desk):
     assert "there is no cell for seed in 2 of the rows" in defaults
     assert "job.call" not in defaults
     assert "in 2 of the rows, a parameter is not a number or a short string" in described
+
+
+@pytest.mark.slow
+def test_enums_and_nested_dataclasses_get_the_last_columns(desk):
+    desk.python("""
+        import enum, penstock
+        from dataclasses import dataclass, field
+
+        Method = enum.Enum("Method", "EULER RK4")
+
+        @dataclass
+        class Solver:
+            steps: int
+            password: str = field(default="secret", repr=False)
+
+        @dataclass
+        class Config:
+            rate: float
+            solver: Solver
+
+        def solve(method, config, tolerance=0.1):
+            return {"error": 1.5}
+
+        with penstock.Executor.local("study", max_workers=1) as executor:
+            executor.submit(solve, Method.EULER, Config(0.5, Solver(3))).result()
+            executor.submit(solve, Method.RK4, Config(0.5, Solver(4)), tolerance=0.25).result()
+    """)
+    save = "look", "study", "--", "job", "result", "functions"
+    header, *rows = csv.reader(io.StringIO(desk.penstock(*save, "--csv", "-").stdout.lstrip("\ufeff")))
+    assert header[-6:] == ["config.rate", "result.error", "job.call", "tolerance", "method", "config.solver.steps"]
+    assert [row[-3:] for row in rows] == [["", "EULER", "3"], ["0.25", "RK4", "4"]]
+
+
+def test_late_columns_come_last_in_a_data_frame():
+    pytest.importorskip("pandas")
+    frame = to_pandas([{"status": "done", LateName("method"): "RK4"}, {"status": "done", "n": 2}])
+    assert [(type(name), name) for name in frame.columns] == [(str, "status"), (str, "n"), (str, "method")]

@@ -9,10 +9,13 @@ import time as clock
 from base64 import b64encode
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, date, datetime, time, timedelta
+from importlib import import_module
 from itertools import count
 
 import numpy
 import pytest
+from laws.values.arrays import draw_column, draw_dates, draw_index
+from laws.values.source import Draw
 
 from penstock.cli.main import run
 from penstock.common.errors import InvalidArgument
@@ -48,6 +51,7 @@ def sparse_row(name):
 
 
 GRID, RECORDS = numpy.array([[1, 2], [3, 4]]), numpy.array([(1, 0.5)], [("n", "<i4"), ("x", "<f8")])
+TIMES = numpy.array(["2030-01-02T03", "NaT"], "M8[ns]")
 CELLS = [[0.1 + 0.2, 2**53 - 1, "007", "x"], [None, 2, "=1+1", None]]
 NAMES = ["a", "a", 1, "tolist"]
 LEVELS = pandas.MultiIndex.from_tuples([("n", 1), ("n", 1)], names=[1, "shop"])
@@ -88,9 +92,30 @@ ROWS = {
         tight(["n"], ["2030-01-02 00:00:00", None], [[1], [None]]),
         tight(["n"], ["2030-01-02T00:00:00", None], [[1], [None]]),
     ),
+    "nanoseconds": row(TIMES, ["2030-01-02 03:00:00", None], encoded(TIMES)),
     "rows": row(pandas.DataFrame({0: range(300)}), tight([0], [*range(300)], [[n] for n in range(300)])),
     **{name: sparse_row(name) for name in sorted(arrays.SPARSE)},
 }
+
+
+def draw_row(seed):
+    """Return a row for a generated data frame, whose expected cells come from plain Python values."""
+    expression, items = draw_column(Draw(str(seed), "", None))
+    printed = [[jsonable(it)] for it in as_pandas_writes(items)]
+    served = [[it.isoformat()] if isinstance(it, datetime) else cell for it, cell in zip(items, printed, strict=True)]
+    frame = pandas.DataFrame({"x": evaluate(expression)})
+    return row(frame, tight(["x"], [0, 1, 2], printed), tight(["x"], [0, 1, 2], served))
+
+
+def as_pandas_writes(items):
+    return [str(pandas.Timedelta(it)) if isinstance(it, timedelta) else it for it in items]
+
+
+def evaluate(expression):
+    return eval(expression, {name: import_module(name) for name in ("datetime", "numpy", "pandas", "zoneinfo")})
+
+
+ROWS |= {f"drawn-{seed}": draw_row(seed) for seed in range(12)}
 SHAPES = {"alone": lambda it: it, "nested": lambda it: [{"in": [it]}], "large": lambda it: [it] * 260}
 
 
@@ -172,6 +197,17 @@ def test_a_value_comes_out_whole(kind, shape, client, queue, command, web, tmp_p
         client.table(table).put("key", value)
         assert json.loads(out("table", "get", table, "key")) == printed
         assert web.get(f"/v1/tables/{table}/rows/key").json()["value"] == served
+
+
+@pytest.mark.parametrize("draw_items", [draw_column, draw_dates])
+def test_generated_series_and_dates_are_written_as_their_plain_values(draw_items):
+    for seed in range(300):
+        draw = Draw(str(seed), "", None)
+        expression, items = draw_items(draw)
+        if draw_items is draw_column:
+            expression = f"pandas.Series({expression}, {draw_index(draw)})"
+        arrived = values.unpack(values.pack(evaluate(expression)))
+        assert jsonable(arrived) == jsonable(as_pandas_writes(items)), expression
 
 
 def test_counts_by_one_column_can_be_looked_up_again():

@@ -136,9 +136,9 @@ class {draw.name}(enum.Enum):
 
 
 def draw_attrs(draw: Draw) -> Value:
-    name, item = draw.name, draw.item()
+    name, item, options = draw.name, draw.item(), draw.options("slots=False", "kw_only=True")
     text = f"""
-@attrs.{draw.pick("define", "frozen")}({draw.options("slots=False", "kw_only=True")})
+@attrs.{draw.pick("define", f"mutable({options})", f"frozen({options})")}
 class {name}:
     item: {item.hint}
     level: int = attrs.field(default=1, validator=attrs.validators.le({draw.edit(8, 3)}))

@@ -1,0 +1,114 @@
+"""Everyday values of pandas, NumPy and dataclasses arrive, or a warning says what is lost."""
+
+import enum
+import functools
+import logging
+import time
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+
+import numpy
+import pytest
+
+from penstock import InvalidArgument, task
+from penstock.common import warnings
+from penstock.protocol import arrays, values
+from penstock.testing import Broker
+
+pandas = pytest.importorskip("pandas")
+
+
+class Status(enum.StrEnum):
+    OPEN = "open"
+
+
+@dataclass
+class Model:
+    size: int
+
+    def __post_init__(self):
+        self.weights, self.options, self.made_at = numpy.zeros(self.size), {"rate": 1}, time.perf_counter_ns()
+
+    @functools.cached_property
+    def area(self):
+        return self.size**2
+
+
+def fit(model: Model):
+    return model.size
+
+
+def return_annotated() -> Status:
+    return Status.OPEN
+
+
+def return_unannotated():
+    return Status.OPEN
+
+
+def return_string() -> str:
+    return Status.OPEN
+
+
+def name_type(at: pandas.Timestamp):
+    return type(at).__name__
+
+
+@pytest.fixture
+def call(caplog):
+    """Return a function that runs a job twice, and returns its result and the warnings."""
+
+    def call(function, *arguments, **options):
+        declared = task(queue="values", **options)(function)
+        with Broker() as broker, broker.connect() as client, caplog.at_level(logging.WARNING):
+            jobs = [declared.submit(client, *arguments) for _ in range(2)]
+            broker.run_tasks("values", declared)
+            (result,) = {job.result(10) for job in jobs}
+            return result, caplog.messages
+
+    warnings.warn_once.cache_clear()
+    return call
+
+
+@pytest.mark.parametrize("function", [return_annotated, return_unannotated])
+def test_a_result_that_loses_its_enum_causes_one_warning(call, function):
+    result, (warning,) = call(function)
+    assert (type(result), "not as Status" in warning) == (str, True)
+
+
+@pytest.mark.parametrize(("function", "typed", "kind"), [(return_annotated, True, Status), (return_string, False, str)])
+def test_a_result_of_its_annotated_type_causes_no_warning(call, function, typed, kind):
+    result, warned = call(function, typed=typed)
+    assert (type(result), warned) == (kind, [])
+
+
+def test_only_attributes_that_get_lost_cause_a_warning(call):
+    model = Model(3)
+    assert model.area == 9
+    assert call(fit, model) == (3, [])
+    model.weights[0], model.options["rate"], model.label = 1, 2, "x"
+    assert [each.split()[0] for each in call(fit, model)[1]] == ["Model.weights", "Model.options", "Model.label"]
+
+
+@pytest.mark.parametrize(("typed", "name", "count"), [(True, "Timestamp", 0), (False, "datetime", 1)])
+def test_an_annotated_timestamp_is_rebuilt_or_causes_a_warning(call, typed, name, count):
+    result, warned = call(name_type, pandas.Timestamp("2030-01-31"), typed=typed)
+    assert (result, len(warned)) == (name, count)
+
+
+def test_the_times_of_pandas_are_sent_as_those_of_python():
+    sent = [pandas.Timestamp("2030-01-02"), pandas.Timedelta(days=1)]
+    assert values.pack(sent) == values.pack([datetime(2030, 1, 2), timedelta(days=1)])
+
+
+@pytest.mark.parametrize("value", [pandas.NaT, pandas.Timestamp(1), pandas.Timedelta(1)])
+def test_a_time_that_python_cannot_hold_is_refused(value):
+    with pytest.raises(InvalidArgument, match="nanoseconds"):
+        values.pack(value)
+
+
+def test_a_reader_drops_a_stored_frequency_that_it_cannot_rebuild(monkeypatch):
+    series = pandas.Series(1, pandas.date_range("2030-01-01", periods=3, freq=pandas.DateOffset(months=2)))
+    monkeypatch.setattr(arrays, "_name_frequency", lambda index: index.freqstr)  # That is what 0.8.0 stored.
+    arrived = values.unpack(values.pack(series))
+    assert (arrived.index.tolist(), arrived.index.freq) == (series.index.tolist(), None)

@@ -1,0 +1,16 @@
+"""Bugs that the laws of values have to find."""
+
+from ..jobs.bugs import bug
+
+
+def do_nothing(right, *arguments, **keywords):
+    return None
+
+
+def list_nothing(right, *arguments):
+    return []
+
+
+FIRST = bug("a class loses its slots and aliases", {"penstock.capture.objects.reducers.complete_class": do_nothing})
+EDITED = bug("declarations do not count", {"penstock.capture.fingerprint.list_declarations": list_nothing})
+TASK = bug("an enum loses its class silently", {"penstock.compute.tasks.typed_results._names_plain_enum": do_nothing})

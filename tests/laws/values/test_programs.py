@@ -1,0 +1,31 @@
+"""Generated values obey the laws, and each law finds a planted bug."""
+
+import pytest
+
+from laws.stage import Setup, Stage
+from laws.values.plan import KINDS, draw
+from laws.values.run import play
+
+pytestmark = pytest.mark.slow
+for library in ("attrs", "pandas", "pydantic"):
+    pytest.importorskip(library)
+
+PLAN = draw(1, count=60)
+REVEALING = {
+    "first": draw(1, count=12, kind="enum", law="executors"),
+    "edited": draw(1, count=20, kind="settings", law="executors"),
+    "task": draw(1, count=12, kind="enum", law="tasks"),
+}
+
+
+def test_generated_values_obey_the_laws(tmp_path):
+    assert len({*map(PLAN.kind_of, PLAN.numbers)}) > 0.8 * len(KINDS)
+    with Stage(tmp_path, Setup()) as stage:
+        assert play(PLAN, stage) == {}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("law", REVEALING)
+def test_a_law_fails_on_a_planted_bug(law, tmp_path):
+    with Stage(tmp_path, Setup(bug=f"laws.values.bugs:{law.upper()}")) as stage:
+        assert law in play(REVEALING[law], stage)
