@@ -17,6 +17,7 @@ from ...client.values.plain_values import is_converted
 from ...client.values.rebuilding import (
     _UNIONS,
     _hints_of_class,
+    _is_named_tuple,
     _is_time,
     _is_time_of_pandas,
     _unwrapped,
@@ -48,6 +49,8 @@ def is_left_plain(value: Any, hint: Any) -> bool:
         return isinstance(value, str | int | float | dict | list)
     if typing.is_typeddict(cls) and isinstance(value, dict):
         return any(is_left_plain(value.get(name), each) for name, each in _hints_of_class(cls).items())
+    if _is_named_tuple(cls):
+        inner = [*map(_hints_of_class(cls).get, cls._fields)]
     if isinstance(value, dict):
         value = [part for item in islice(value.items(), ITEMS_MAX) for part in item]
     items = islice(value, ITEMS_MAX) if isinstance(value, list | tuple | set | frozenset) else ()

@@ -13,7 +13,7 @@ from enum import Enum
 from typing import Any, Final, get_args, is_typeddict
 
 from ...client.values.plain_values import merged
-from ...client.values.rebuilding import Rebuilder, _hints_of_class, _unwrapped, checked_plain
+from ...client.values.rebuilding import Rebuilder, _hints_of_class, _is_named_tuple, _unwrapped, checked_plain
 from ...client.values.type_checks import words_of
 from ...common.errors import InvalidArgument
 from ...common.warnings import warn_once
@@ -98,7 +98,7 @@ def _names_plain_enum(hint: Any, depth: int = 8) -> bool:
     hint = _unwrapped(hint)
     if isinstance(hint, type) and issubclass(hint, Enum):
         return issubclass(hint, str | int | float)
-    inner = _hints_of_class(hint).values() if is_typeddict(hint) else get_args(hint)
+    inner = _hints_of_class(hint).values() if is_typeddict(hint) or _is_named_tuple(hint) else get_args(hint)
     return isinstance(hint, Enum) or (depth > 0 and any(_names_plain_enum(each, depth - 1) for each in inner))
 
 

@@ -25,7 +25,20 @@ from penstock.peers.raft.messages import Members
 from penstock.protocol import values
 from penstock.protocol.version import PROTOCOL, PROTOCOLS
 
-from .old_release import FIFTH, FIRST, FOURTH, LAST, PREVIEW, SECOND, SEVENTH, SIXTH, THIRD, OldRelease, unpack_release
+from .old_release import (
+    EIGHTH,
+    FIFTH,
+    FIRST,
+    FOURTH,
+    LAST,
+    PREVIEW,
+    SECOND,
+    SEVENTH,
+    SIXTH,
+    THIRD,
+    OldRelease,
+    unpack_release,
+)
 
 pytestmark = pytest.mark.slow
 
@@ -33,7 +46,7 @@ OLD_CLIENTS = (("produce", "p1"), ("complete", "w1"))
 NEW_CLIENTS = (("submit", "s2"), ("consume", "c2"), ("complete", "w2"))
 # Commands of the log that a release does not know. A new one, or a new field, needs a new protocol, and must not be
 # written before the cluster speaks that: see docs/internals/decisions/0039-upgrades.md.
-NEW_COMMANDS: dict[str, set[str]] = {SEVENTH: set(), SIXTH: {"StartJobs", "DrainPools"}}
+NEW_COMMANDS: dict[str, set[str]] = {EIGHTH: set(), SEVENTH: set(), SIXTH: {"StartJobs", "DrainPools"}}
 NEW_COMMANDS[FIFTH] = NEW_COMMANDS[SIXTH] | {"Measure", "EndOrphans"}
 NEW_COMMANDS[FOURTH] = NEW_COMMANDS[FIFTH] | {
     "Reclaim", "KeepArray", "ForgetArrays", "PutValue", "ReleaseValues", "FreeValue", "RestorePool"
@@ -42,7 +55,7 @@ NEW_COMMANDS[THIRD] = NEW_COMMANDS[FOURTH] | {"Replace", "DeclareTasks", "Rerun"
 NEW_COMMANDS[SECOND] = NEW_COMMANDS[THIRD] | {"GiveSchedule"}
 NEW_COMMANDS[FIRST] = NEW_COMMANDS[SECOND] | {"SetProtocol", "CreateBound", "Restore", "RestoreAnswers"}
 # The commands that have gained a field since a release, once for each field.
-NEW_FIELDS: dict[str, list[str]] = {SEVENTH: [], SIXTH: []}
+NEW_FIELDS: dict[str, list[str]] = {EIGHTH: [], SEVENTH: [], SIXTH: []}
 NEW_FIELDS[FIFTH] = [*NEW_FIELDS[SIXTH], "Create", "CreateBound", "Configure", "ForgetJobs"]
 NEW_FIELDS[FOURTH] = [*NEW_FIELDS[FIFTH], "NotePool", "Restore"]
 NEW_FIELDS[THIRD] = [*NEW_FIELDS[FOURTH], "Complete", "Nack", "Reject", "Release", "Progress", "Pull"]
@@ -70,7 +83,7 @@ class MixedCluster(Cluster):
         return {info.protocol for node in NODES if (info := self.info(node)) is not None}
 
 
-@pytest.fixture(params=[SEVENTH, SIXTH, FIFTH, FOURTH, THIRD, SECOND, FIRST])
+@pytest.fixture(params=[EIGHTH, SEVENTH, SIXTH, FIFTH, FOURTH, THIRD, SECOND, FIRST])
 def old(request: pytest.FixtureRequest, tmp_path: Path) -> OldRelease:
     return unpack_release(tmp_path, request.param)
 

@@ -102,7 +102,8 @@ def draw_row(seed):
     """Return a row for a generated data frame, whose expected cells come from plain Python values."""
     expression, items = draw_column(Draw(str(seed), "", None))
     printed = [[jsonable(it)] for it in as_pandas_writes(items)]
-    served = [[it.isoformat()] if isinstance(it, datetime) else cell for it, cell in zip(items, printed, strict=True)]
+    items = [pandas.Timedelta(it) if isinstance(it, timedelta) else it for it in items]
+    served = [[it.isoformat() if isinstance(it, datetime | timedelta) else it] for it in items]
     frame = pandas.DataFrame({"x": evaluate(expression)})
     return row(frame, tight(["x"], [0, 1, 2], printed), tight(["x"], [0, 1, 2], served))
 
