@@ -16,6 +16,7 @@ from penstock.protocol import arrays, values
 from penstock.testing import Broker
 
 pandas = pytest.importorskip("pandas")
+pytestmark = pytest.mark.slow
 
 
 class Status(enum.StrEnum):

@@ -41,7 +41,7 @@ def run_jobs(rows):
         except (penstock.InvalidArgument, penstock.JobFailed) as error:
             kind = "InvalidArgument" if isinstance(error, penstock.InvalidArgument) else "JobFailed"
             described = f"{kind}: {error}"
-        found.append((number, described, probe.describe(make(), True)))
+        found.append((number, described, probe.describe(make(), True), probe.describe(make(), True, False)))
     _save(found)
 
 

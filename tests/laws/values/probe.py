@@ -12,13 +12,15 @@ import sys
 STANDARD = ("builtins", "datetime", "decimal", "pathlib", "uuid")
 
 
-def describe(value, for_task=False):
+def describe(value, for_task=False, keeps_enums=True):
     """Return a string with the contents and types of a value. `for_task` applies the conversions of the manual."""
+    if not keeps_enums and isinstance(value, enum.Enum) and isinstance(value, int | str):
+        value = value.value
     value = _convert(value) if for_task else value
     kind = type(value)
     if (parts := _list_parts(value, for_task)) is None:
         return f"{kind.__name__} {value!r}"
-    return f"{kind.__name__}({', '.join(describe(part, for_task) for part in parts)})"
+    return f"{kind.__name__}({', '.join(describe(part, for_task, keeps_enums) for part in parts)})"
 
 
 def observe(value, use):

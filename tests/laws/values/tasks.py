@@ -31,7 +31,7 @@ def check_tasks(plan: Plan, stage: Stage) -> Iterator[tuple[str, str]]:
     stage.wait_for("pool", "ready for")
     stage.run_script("submit", "submit.py")
     warnings = (stage.directory / "submit.log").read_text()
-    for number, found, wanted in json.loads((stage.directory / "submit.json").read_text()):
+    for number, found, wanted, without_enums in json.loads((stage.directory / "submit.json").read_text()):
         value, style = plan.draw_value(number), plan.choose(number, *STYLES)
         what = f"the {plan.choose(number, *ROLES)} {number} ({plan.kind_of(number)}, {style})"
         is_returned_error = plan.kind_of(number) == "exception" and style in ("batch", "mpi")
@@ -39,8 +39,9 @@ def check_tasks(plan: Plan, stage: Stage) -> Iterator[tuple[str, str]]:
             if value.is_promised:
                 yield "refused", f"{what} has the error {found}"
         elif found != wanted:
-            is_enum = re.search("IntEnum|IntFlag|StrEnum|str, enum", value.definitions) and style != "typed"
-            if not (is_enum and re.search(rf"arrives as a plain value, and not as .*Kind{number}\D", warnings)):
+            is_warned = re.search(rf"arrives as a plain value, and not as .*Kind{number}\D", warnings)
+            # Without an annotation, a `StrEnum` or `IntEnum` arrives as its base class, like any other subclass.
+            if found != without_enums or not ((is_warned and style != "typed") or "typing.Any" in value.hint):
                 yield "task", f"{what} is {found}, and not {wanted}"
 
 
