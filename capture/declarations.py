@@ -32,7 +32,9 @@ def drop_random_hash(code: CodeType) -> CodeType:
     """Remove the number that attrs writes into `__hash__`, if it differs in each run of the program."""
     if code.co_name != "__hash__" or not is_generated(code) or os.environ.get("PYTHONHASHSEED", "").isdigit():
         return code
-    return code.replace(co_consts=tuple(0 if type(each) is int else each for each in code.co_consts))
+    # Since Python 3.14, even the instructions depend on that number's sign. The names say which fields are hashed.
+    kept = {name: getattr(code, name) for name in ("co_name", "co_qualname", "co_names", "co_firstlineno")}
+    return (lambda: None).__code__.replace(**kept)
 
 
 def list_declarations(cls: Any, names: Set[str], had_copies: bool) -> list[object]:
