@@ -167,6 +167,7 @@ def test_enums_and_nested_dataclasses_get_the_last_columns(desk):
     assert [row[-3:] for row in rows] == [["", "EULER", "3"], ["0.25", "RK4", "4"]]
 
 
+@pytest.mark.slow
 def test_late_columns_come_last_in_a_data_frame():
     pytest.importorskip("pandas")
     frame = to_pandas([{"status": "done", LateName("method"): "RK4"}, {"status": "done", "n": 2}])
