@@ -30,7 +30,8 @@ def is_generated(code: CodeType) -> bool:
 
 def drop_random_hash(code: CodeType) -> CodeType:
     """Remove the number that attrs writes into `__hash__`, if it differs in each run of the program."""
-    if code.co_name != "__hash__" or not is_generated(code) or os.environ.get("PYTHONHASHSEED", "").isdigit():
+    is_of_attrs = code.co_name == "__hash__" and code.co_filename.startswith("<attrs")
+    if not is_of_attrs or os.environ.get("PYTHONHASHSEED", "").isdigit():
         return code
     # Since Python 3.14, even the instructions depend on that number's sign. The names say which fields are hashed.
     kept = {name: getattr(code, name) for name in ("co_name", "co_qualname", "co_names", "co_firstlineno")}

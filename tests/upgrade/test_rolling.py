@@ -13,6 +13,7 @@ from faults.cluster import NODES, STEP, Cluster
 from faults.conftest import a_folder
 from faults.workers import Workers, end, make_queues, progress
 from kit.waiting import wait_until
+from packaging.version import Version
 
 import penstock
 from penstock.broker.node import checkpoint
@@ -158,7 +159,9 @@ def test_new_commands_and_fields_are_known_to_need_a_new_protocol(old: OldReleas
 
 
 def protocol_of(old: OldRelease) -> int:
-    return next(number for number, protocol in PROTOCOLS.items() if protocol.release == old.version)
+    """Return the newest protocol of a release. Not every release has added one."""
+    release = Version(old.version)
+    return max(number for number, protocol in PROTOCOLS.items() if Version(protocol.release) <= release)
 
 
 def use_new_features(cluster: MixedCluster, new: int, old: int) -> None:

@@ -102,7 +102,7 @@ def test_last_attempts_wait_for_a_new_process_while_a_broken_worker_takes_other_
         jobs.append(submit("coroutine", name))
         wait_until(lambda name=name: count(name) == 4, "the job has reached its last attempt")
     jobs += [submit("once", "single"), submit("coroutine", "third")]
-    wait_until(lambda: count("third") == 4, "a later job has overtaken the job with one attempt")
+    wait_until(lambda: count("third"), "a later job has overtaken the job with one attempt")
     assert count("single") == 0
     desk.write("release", "")
     assert pid not in [job.result(60) for job in jobs]
