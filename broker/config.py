@@ -9,12 +9,15 @@ from __future__ import annotations
 import dataclasses
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from ..peers.node_address import Address
 from ..protocol.kinds import FLAG, Bytes, Integer, Memory, Milliseconds, OneOf
 from ..protocol.limits import NODE_MAX
 from . import config_values as values
+
+if TYPE_CHECKING:
+    from ..peers.commands import Create
 
 AUTO = "auto"
 CLUSTER_FILE = "cluster.toml"  # `--host` and `--join` write this configuration into the data directory.
@@ -199,6 +202,13 @@ class Notify:
 
 
 @dataclass(frozen=True, slots=True)
+class Declared:
+    """The sections [queues.NAME] or [topics.NAME], as the commands that create them."""
+
+    commands: tuple[Create, ...] = field(default=(), metadata={"reloadable": True, "key": "*"})
+
+
+@dataclass(frozen=True, slots=True)
 class Config:
     node: Node = Node()
     cluster: Cluster = Cluster()
@@ -207,6 +217,8 @@ class Config:
     limits: Limits = field(default_factory=Limits)
     compute: Compute = Compute()
     notify: Notify = Notify()
+    queues: Declared = Declared()
+    topics: Declared = Declared()
 
     @property
     def has_users(self) -> bool:

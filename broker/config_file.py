@@ -124,6 +124,11 @@ def _config(tables: Mapping[str, Any]) -> Config:
         compute=_compute(tables.get("compute", {})),
         notify=Notify(tuple(_destination(*item) for item in tables.get("notify", {}).items())),
     )
+    if "queues" in tables or "topics" in tables:
+        from .config_queues import read_declared  # Imported late to keep startup fast.
+
+        queues, topics = read_declared(tables)
+        config = replace(config, queues=queues, topics=topics)
     config = _with_own_endpoints(config, tables)
     _check(config)
     return config

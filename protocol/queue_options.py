@@ -26,6 +26,7 @@ from .option_hints import use_instead
 from .refusal_texts import describe_unknown
 
 QUEUE, TOPIC, TABLE = "queue", "topic", "table"
+OWN_NAMES = "penstock."  # The names of the broker's own tables start with this string.
 BY_USER, BY_TENANT = "user", "tenant"  # Who takes turns in a fair queue.
 REJECT, DROP_OLDEST = "reject", "drop_oldest"  # What a queue can do when it is full.
 
@@ -161,6 +162,13 @@ def option_text(name: str, value: Any) -> str:
     return f"{OPTIONS[name].user_name}={value}"
 
 
+def is_same(name: str, one: Any, other: Any) -> bool:
+    """Return whether two packed values of an option mean the same."""
+    if name == "rate" and one is not None and other is not None:
+        return bool(one[0] * other[1] == other[0] * one[1])
+    return bool(one == other)
+
+
 def options_of(options: Options, kind: str) -> dict[str, Any]:
     """Return the options that apply to this type of object (queue, topic or table), as a dictionary."""
     return {name: value for name, value in options._asdict().items() if kind in OPTIONS[name].of}
@@ -180,3 +188,25 @@ def check_options(options: Mapping[str, Any], kind: str | None = None) -> dict[s
         if not option.kind.fits(value):
             raise option.kind.wrong(value, f"option {name}")
     return {**options}
+
+
+def check_fairness(options: Options) -> None:
+    """Raise InvalidArgument if `fair_by` contradicts another option."""
+    if options.fair_by is not None and options.ordered_by:
+        raise InvalidArgument("a queue that is ordered by key cannot be fair", "use another queue without ordered_by")
+    if options.fair_by is None and options.max_leased_per_tenant is not None:
+        raise InvalidArgument(
+            "max_leased_per_tenant needs fair_by", "set fair_by, or set max_leased_per_tenant to none as well"
+        )
+
+
+def check_result_queue(name: str, options: Options) -> None:
+    """Raise InvalidArgument if the queue `name` would publish its results to itself."""
+    if options.result_queue == name:  # Each result would become a job with a result of its own, forever.
+        raise InvalidArgument(f"result_queue is {name}, the queue itself", "name another queue, or remove the option")
+
+
+def check_free(name: str, argument: str) -> None:
+    """Raise InvalidArgument if a name is reserved for the broker's own tables."""
+    if name.startswith(OWN_NAMES):
+        raise InvalidArgument(f"{argument} is {name}", f"names that begin with {OWN_NAMES} belong to the broker")

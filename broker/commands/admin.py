@@ -9,7 +9,17 @@ from ...common.errors import AlreadyExists, InvalidArgument, LeaseLost, LimitRea
 from ...peers import commands as cmd
 from ...peers.entry import Entry
 from ...protocol.access import DEAD_SUFFIX
-from ...protocol.queue_options import BY_USER, OPTIONS, QUEUE, RETRY_OPTIONS, TABLE, Options, check_options
+from ...protocol.queue_options import (
+    BY_USER,
+    OPTIONS,
+    QUEUE,
+    RETRY_OPTIONS,
+    TABLE,
+    Options,
+    check_fairness,
+    check_options,
+    check_result_queue,
+)
 from ...protocol.version import LONG_LIFE_PROTOCOL
 from ..queues.queue import Queue
 from ..state.queue_info import queue_info, table_info
@@ -104,17 +114,11 @@ def _check_fairness(state: State, options: Options, new_fair_by: str | None) -> 
             "fair_by is user, but this broker has no users",
             "give the jobs a tenant and set fair_by to tenant, or turn users on with `auth = true` under [security]",
         )
-    if options.fair_by is not None and options.ordered_by:
-        raise InvalidArgument("a queue that is ordered by key cannot be fair", "use another queue without ordered_by")
-    if options.fair_by is None and options.max_leased_per_tenant is not None:
-        raise InvalidArgument(
-            "max_leased_per_tenant needs fair_by", "set fair_by, or set max_leased_per_tenant to none as well"
-        )
+    check_fairness(options)
 
 
 def _check_result_queue(state: State, name: str, options: Options) -> None:
-    if options.result_queue == name:  # Each result would become a job with a result of its own, forever.
-        raise InvalidArgument(f"result_queue is {name}, the queue itself", "name another queue, or remove the option")
+    check_result_queue(name, options)
     if options.result_queue in state.tables or options.result_queue == ONCE:
         raise InvalidArgument(f"result_queue is {options.result_queue}, a table", "give the name of a queue")
 

@@ -36,8 +36,7 @@ logger = logging.getLogger("penstock.clients")
 class ClientAccess:
     """Keeps the set of accepted client keys in sync with the replicated state.
 
-    Call `look` in every iteration of the main loop, after its changes have been written to disk. `own` is this node's
-    public key.
+    Call `look` in every iteration of the main loop, and before any reply. `own` is this node's public key.
     """
 
     def __init__(self, node: Node, client_socket: ClientSocket, own: str, files: LateFiles) -> None:

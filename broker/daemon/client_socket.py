@@ -243,8 +243,9 @@ class ClientSocket:
                 received = flow.take(messages_max, bytes_max)
                 size = sum([len(frame) for _, frames in received for frame in frames])
                 new_max = messages_max if size < bytes_max else 0
-        elif not messages_max or not zmq_poll(self._alone, 0):
-            self._wait(wait_ms(), with_clients=messages_max > 0)
+        elif not (messages_max and zmq_poll(self._alone, 0)) and not self._wait(wait_ms(), messages_max > 0):
+            self._drained = messages_max > 0
+            return received
         self._drained = False
         for count in range(new_max):
             try:
@@ -279,16 +280,18 @@ class ClientSocket:
             received += flow.take(messages_max, bytes_max - size)
         return received
 
-    def _wait(self, wait_ms: int, with_clients: bool) -> None:
+    def _wait(self, wait_ms: int, with_clients: bool) -> bool:
+        """Wait for any input, and return whether there is a request."""
         if self.gate.error is not None:
             raise self.gate.error
         poller = self._poller if with_clients else self._without_clients
         if with_clients:
             self.gate.read_s = math.inf
-        for source, _ in zmq_poll(poller.sockets, min(wait_ms, LOOK_MS) if self.flow.held else wait_ms):
-            self.signalled = self.signalled or source == self._fd
+        ready = dict(zmq_poll(poller.sockets, min(wait_ms, LOOK_MS) if self.flow.held else wait_ms))
+        self.signalled = self._fd in ready
         if with_clients:
             self.gate.read_s = time.monotonic()
+        return self._socket in ready
 
     def put_back(self, postponed: list[Message]) -> None:
         """Requeue requests that the node has postponed. They are returned again in order, before newer requests."""

@@ -5,9 +5,10 @@ The broker handles all requests in one thread. `Daemon.run` repeats these steps,
 1. `ClientSocket.receive` waits for client requests, and `PeerIo.receive` reads messages from other nodes.
 2. `Node.turn` processes all of them in memory and returns a `Turn`.
 3. `_write_and_send` broadcasts new log entries, makes all of the turn's writes durable at once, and then sends replies
-   and votes. So one fsync covers all requests of a turn.
+   and votes. So one fsync covers all requests of a turn. Replies whose entries a majority already has on disk leave
+   before the write.
 
-This order is required for safety. If a vote or a reply were sent before the write, a crash could make the node forget
+This order is required for safety. If a vote or a reply were sent before its write, a crash could make the node forget
 it. Then there could be two primaries, or an acknowledged message could be lost.
 """
 
@@ -28,8 +29,10 @@ from ...protocol.users.addresses import ADDRESS_FILE
 from ..commands.state_machine import StateMachine
 from ..config import Config
 from ..node.node import Turn
+from ..node.outbox import Message
 from ..node.turn_context import Counters
 from ..replication.cluster_log import ClusterLog
+from ..requests.membership import explain_ignored_peers
 from ..storage import damaged_entries
 from ..storage.data_folder import StartError
 from ..storage.late_files import LateFiles
@@ -134,6 +137,7 @@ class Daemon:
     def run(self) -> None:
         """Run the main loop until a signal stops the broker."""
         node, store, client_socket, clock = self.node, self.store, self.client_socket, self.clock
+        node.declared = self.settings.declared
         self._write_and_send(node.begin(clock.now_ms()))
         if node.first_user is not None:
             self._write_and_send(node.turn(clock.now_ms(), ()))
@@ -179,18 +183,10 @@ class Daemon:
         node, peer_io = self.node, self.peer_io
         if peer_io is not None:
             peer_io.publish(turn)
+        early, late = (turn.replies, []) if turn.may_reply_first else ([], turn.replies)
+        lost = self._reply(early, turn) if early else []
         self.store.commit(turn.writes)
-        replies = turn.replies + node.writes_durable()
-        if self._client_access is None and self.node.context.state.access.realm:
-            self._client_access = self._begin_with_users()
-        if self._client_access is not None:
-            # Update the accepted keys before replying, because a client may connect with a new key immediately.
-            self._client_access.look()
-        if turn.greeted:
-            # Mark the hello as accepted before replying. That lifts the connection's size limit, and the client may
-            # send a lot as soon as it has the reply.
-            self.client_socket.greet(turn.greeted)
-        lost = self.client_socket.send(replies)
+        lost += self._reply(late + node.writes_durable(), turn)
         if turn.revoked:
             self.client_socket.cut(turn.revoked)
         if turn.postponed:
@@ -202,6 +198,19 @@ class Daemon:
         if peer_io is not None and (state_machine := peer_io.send(turn, self.clock.now_ms())) is not None:
             self._reset(state_machine)
         return lost
+
+    def _reply(self, replies: list[Message], turn: Turn) -> list[bytes]:
+        """Prepare for what clients do after these replies, send them, and return the connections that are closed."""
+        if self._client_access is None and self.node.context.state.access.realm:
+            self._client_access = self._begin_with_users()
+        if self._client_access is not None:
+            # Update the accepted keys before replying, because a client may connect with a new key immediately.
+            self._client_access.look()
+        if turn.greeted:
+            # Mark the hello as accepted before replying. That lifts the connection's size limit, and the client may
+            # send a lot as soon as it has the reply.
+            self.client_socket.greet(turn.greeted)
+        return self.client_socket.send(replies)
 
     def _begin_with_users(self) -> ClientAccess:
         """Enable authentication on a node that started without it and has found users in the log."""
@@ -269,6 +278,8 @@ class Daemon:
             node.context.state.applied, recovery_ms, config.storage.durability,
         )  # fmt: skip
         tell_systemd("READY=1")
+        if warning := explain_ignored_peers(node.raft, node.context.state, node.around.addresses):
+            logger.warning("%s", warning)
         if (system := file_system_of(self.store.folder)).is_shared:
             logger.warning(
                 "the data directory %s is on a network or FUSE file system (%s), where an outage or a full quota can "
@@ -283,6 +294,7 @@ class Daemon:
     def _reload(self) -> None:
         if self.settings.reload():
             self.node.change_limits(self.settings.limits)
+            self.node.declared = self.settings.declared
             self.client_socket.change_limits(self.settings.config.limits)
             self.store.turn_bytes_max = self.settings.turn_bytes_max
             self.store.flush()

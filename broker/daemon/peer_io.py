@@ -240,9 +240,12 @@ class PeerIo:
 
         Returns the new state machine if a snapshot has replaced the state, and otherwise None.
         """
-        self.disks.own = self.disks.own._replace(written=self._store.write_number)
+        if (written := self._store.write_number) != self.disks.own.written:
+            self.disks.own = self.disks.own._replace(written=written)
         self.transport.send(turn.peer_messages)
         self._follow_members()
+        if not (self._pieces or self._copies or turn.snapshot_targets or self.snapshots.is_busy or self.repair.is_busy):
+            return None
         pieces, self._pieces = self._pieces, []
         self.snapshots.handle(pieces, now_ms)
         self.snapshots.start(turn.snapshot_targets, now_ms)
@@ -259,8 +262,11 @@ class PeerIo:
 
     def wait_ms(self, now_ms: int) -> int:
         """Return how long the main loop may sleep if no message from another node arrives."""
-        wait_ms = min(self.snapshots.wait_ms(now_ms), self.repair.wait_ms(now_ms))
-        wait_ms = min(wait_ms, max(0, self.transport.transfers.due_ms - now_ms))
+        if self.transport.has_input():
+            return 0
+        wait_ms = max(0, self.transport.transfers.due_ms - now_ms)
+        if self.snapshots.is_busy or self.repair.is_busy:
+            wait_ms = min(wait_ms, self.snapshots.wait_ms(now_ms), self.repair.wait_ms(now_ms))
         if self.awaited or self.disks.objecting:
             return self._heartbeat_ms
         return min(wait_ms, self._grace_ms - now_ms) if now_ms < self._grace_ms else wait_ms

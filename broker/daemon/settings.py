@@ -9,6 +9,7 @@ from zoneinfo import ZoneInfo
 from ...common.errors import InvalidArgument
 from ..config import Config, reloadable
 from ..config_file import load
+from ..node.declared_queues import DeclaredQueues
 from ..node.turn_context import Limits
 
 # A network frame may exceed `max_message` by this much, so that a client that sends too much gets a TooLarge error
@@ -37,6 +38,11 @@ class Settings:
             # With a small map_size, the log retained for replicas would use up the space that a purge has freed.
             retain_bytes=min(Limits.retain_bytes, storage.map_size_bytes // 16),
         )
+
+    @property
+    def declared(self) -> DeclaredQueues:
+        """The declared queues and topics, which have not been compared with the state yet."""
+        return DeclaredQueues((*self.config.queues.commands, *self.config.topics.commands), self.config.has_users)
 
     @property
     def frame_max(self) -> int:
@@ -71,7 +77,7 @@ class Settings:
         applied, _ = reloadable(self._from_file, fresh)
         _, restart = reloadable(self._first_file, fresh)
         self._from_file = fresh
-        self.config = replace(self.config, limits=fresh.limits)
+        self.config = replace(self.config, limits=fresh.limits, queues=fresh.queues, topics=fresh.topics)
         logging.getLogger("penstock").setLevel(fresh.node.log_level.upper())
         logger.info("reload: applied=%s needs_restart=%s", ",".join(applied) or "-", ",".join(restart) or "-")
         return True

@@ -65,6 +65,8 @@ class AboutNode:
             body = membership.cluster_info(
                 self.raft, context.state, around.connected, around.refusals, rooms, context.clock_ms
             )
+            if warning := membership.explain_ignored_peers(self.raft, context.state, around.addresses):
+                body["warning"] = warning
         context.reply(route, sequence, body | more)
 
     def answer_checkpoints(self) -> None:

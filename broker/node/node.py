@@ -49,6 +49,7 @@ from .applier import Applier
 from .blocking_requests import BlockingRequests
 from .checkpoint_policy import CheckpointPolicy
 from .client_connections import ClientConnections
+from .declared_queues import DeclaredQueues
 from .fair_turn import handle_fairly
 from .housekeeping import RESUME_MS, Housekeeping
 from .internal_errors import InternalErrors
@@ -75,7 +76,8 @@ class Turn:
     """What to write and send as the result of one iteration of the main loop.
 
     `broadcasts` may be sent immediately. `peer_messages` and `replies` may be sent only after `writes` is on disk,
-    because otherwise a crash could make the node forget a vote or an acknowledged message.
+    because otherwise a crash could make the node forget a vote or an acknowledged message. With `may_reply_first`, the
+    replies need not wait, because they depend only on earlier entries that a majority has on disk.
     """
 
     broadcasts: list[RaftMessage]  # Messages for all nodes.
@@ -91,6 +93,7 @@ class Turn:
     # Whether this node stopped being the primary. If so, reload the state after the writes and call `reset`.
     deposed: bool
     revoked: list[bytes]  # Connections to close, because their keys were revoked or their clients were kicked.
+    may_reply_first: bool = False
 
 
 class Node:
@@ -121,6 +124,7 @@ class Node:
         self._primary_term = 0  # The term in which this node is acting as the primary, or 0 if it is a replica.
         # The command that creates the initial admin user. The primary proposes it if the broker has no users yet.
         self.first_user: cmd.Secure | None = None
+        self.declared = DeclaredQueues()
         self.heard_primary_ms = now_ms  # The time of the latest message from the primary.
         self._readers: set[bytes] = set()  # The read-only connections; see `RequestHandler`.
         self._postponed: list[Message] = []  # The requests that this loop iteration has left for a later one.
@@ -315,6 +319,8 @@ class Node:
         if self.first_user is not None and may_propose:
             # Create the admin user before handling requests, so that no request is served without authentication.
             self._add_first_user(self.first_user)
+        if self.declared.term != self._primary_term and may_propose:
+            self.declared.create_missing(context)
         if lost:
             self.blocking.release_undelivered(lost, context.last_deliveries)
         if received:
@@ -547,6 +553,7 @@ class Node:
         return Turn(
             ready.broadcasts, writes, ready.messages, replies, context.greeted, self._postponed, ready.snapshot_targets,
             self.about_node.crash, deposed, self.requests.take_revoked() if self.requests.revoked else [],
+            may_reply_first=bool(self._primary_term and raft.peers) and not raft.is_alone,
         )  # fmt: skip
 
     def _take_checkpoint(self, now_ms: int, last: bool) -> checkpoint.Checkpoint | None:

@@ -29,7 +29,7 @@ from ...protocol.incarnations import INCARNATIONS
 from ...protocol.large_values import PART_BYTES
 from ...protocol.limits import RANGES_MAX
 from ...protocol.notices import NOTICES, OUTBOX, TRIED, WATCHES
-from ...protocol.queue_options import OPTIONS, QUEUE, TABLE, options_of
+from ...protocol.queue_options import OPTIONS, OWN_NAMES, QUEUE, TABLE, options_of
 from ...protocol.reuse import SAVED_VALUES
 from ...protocol.runs import within
 from ...protocol.values import unpack
@@ -41,7 +41,6 @@ from ..queues.queue import Queue
 from ..queues.submitters import name_of, user_of
 from ..requests.kept_messages import whole_headers
 from ..requests.payload_reader import PayloadReader
-from ..requests.proposals import OWN_NAMES
 from ..state.default_tasks import DefaultTasks
 from ..state.headers import headers_at
 from ..state.pool_history import STOPPED

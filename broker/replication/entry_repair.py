@@ -56,6 +56,11 @@ class EntryRepair:
         self._wanted = self.log.damaged()
         self.raft.may_campaign = not self._wanted
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether this node has damaged entries to fetch."""
+        return bool(self._wanted)
+
     def handle(self, peer_messages: Iterable[RepairMessage]) -> None:
         """Answer requests for copies, and repair the entries for which a copy has arrived."""
         for message in peer_messages:

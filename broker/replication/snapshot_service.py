@@ -1,11 +1,11 @@
-"""Sends snapshots to lagging replicas, and installs received snapshots. `PeerIo` calls this module in every turn.
+"""Sends snapshots to lagging replicas, and installs received snapshots.
 
 The primary deletes old log entries. A replica that still needs them gets a snapshot instead, which consists of the last
 checkpoint and the entries up to it (InstallSnapshot in Raft). Replicas that lag at the same time share one
 `SnapshotExport`. A replica writes the snapshot next to its current data, and replaces that data atomically once the
 snapshot is complete.
 
-Each turn calls these methods, after the turn's writes are on disk:
+While there is such work, `PeerIo` calls these methods in each turn, after the turn's writes are on disk:
 
     service.handle(messages, now_ms)                  # pieces and acknowledgements that have arrived
     service.start(turn.snapshot_targets, now_ms)      # nodes that need a snapshot
@@ -70,6 +70,11 @@ class SnapshotService:
         self._import: SnapshotImport | None = None  # The snapshot that is being received, or was received last.
         self._receiver = SnapshotReceiver(FORMATS, self._open_import)
         self._acks: dict[int, SnapshotChunkAck] = {}
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a snapshot is under way, or entries are being kept for its receiver."""
+        return bool(self._kept) or self._export is not None or self._receiver.sink is not None
 
     # -- called in each iteration of the main loop ------------------------------------------------------------------
 

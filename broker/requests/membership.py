@@ -71,6 +71,20 @@ def cluster_info(
     }  # fmt: skip
 
 
+def explain_ignored_peers(raft: Raft, state: State, listed: Mapping[int, Address]) -> str:
+    """Return a warning if this node is the only member, but its configuration lists nodes that never were members."""
+    others = sorted(listed.keys() - {raft.node, *state.addresses, *raft.addresses})
+    if not others or tuple(raft.members.everyone) != (raft.node,):
+        return ""
+    return (
+        f"node {raft.node} runs alone, and nothing is replicated: its configuration lists node "
+        f"{' and node '.join(map(str, others))}, but [[cluster.peer]] makes members only at the first start. Keep one "
+        "node. If the others hold messages, drain them, or stop them and run `penstock export`. Move their data "
+        f"directories aside. Restart each with join = true in [cluster], and with a new id from {max(listed) + 1} on "
+        "in [node] and in its own [[cluster.peer]]. Then run `penstock cluster add ID` with the values of that entry"
+    )
+
+
 def _since_ms(heard_ms: int, now_ms: int) -> int | None:
     """Return the time since a node was last heard from, or None if it has been silent since its connection broke."""
     return None if heard_ms < 0 else max(0, now_ms - heard_ms)

@@ -93,7 +93,8 @@ def health(options: Options, ready: bool, is_all: bool) -> int:
     delivered. Each problem comes with a command to investigate or fix it.
 
     These get only a warning, which does not change the exit code: a slow disk, pools with different code for one task,
-    tokens of pools that expire within two weeks, and a job whose last attempt waits for another host.
+    tokens of pools that expire within two weeks, a job whose last attempt waits for another host, and a node that runs
+    alone although its configuration lists others.
 
     So does a pool of `up` or `serve` that has failed to start three times in a row. The warning shows its error until
     the pool is ready, or for five minutes after its last failure. A pool that is killed or cannot log in reports

@@ -64,7 +64,7 @@ def attention(options: Options, cluster: ClusterInfo) -> list[str]:
 
     Also print warnings. `cluster` may come from a node that knows no primary.
     """
-    for text in find_slow_disks(options, cluster):
+    for text in filter(None, (cluster.warning, *find_slow_disks(options, cluster))):
         output.warn(text, options.json)
     if cluster.primary is None:
         return [*map(_line, alerts.of_cluster(cluster))]
@@ -75,8 +75,10 @@ def attention(options: Options, cluster: ClusterInfo) -> list[str]:
 
 
 def warn_of_risk(cluster: ClusterInfo) -> None:
-    """Print a warning if losing one more node would stop the cluster."""
-    if risk := alerts.risk_of(cluster):
+    """Print a warning if losing one more node would stop the cluster, or if the node ignores its peers."""
+    if cluster.warning:
+        output.note(f"The cluster is at risk: {cluster.warning}")
+    elif risk := alerts.risk_of(cluster):
         output.note(f"The cluster is at risk: {risk}")
 
 

@@ -17,7 +17,7 @@ from ...protocol import wire
 from ...protocol.headers import ONLY_TASK
 from ...protocol.limits import DEMAND_MAX, ITEMS_MAX, RETRY_MAX, STATUSES_MAX
 from ...protocol.operations import NEWEST, OLDEST
-from ...protocol.queue_options import OPTIONS, QUEUE, changeable, option_named, option_text
+from ...protocol.queue_options import OPTIONS, QUEUE, changeable, is_same, option_named, option_text
 from ...protocol.refusal_texts import describe_unknown
 from ...protocol.version import DRAIN_PROTOCOL, PROTOCOLS
 from .. import types
@@ -71,19 +71,13 @@ def create(
 
 def warn_of_other_options(info: types.QueueInfo | types.TopicInfo | Any, wanted: Mapping[str, Any]) -> None:
     """Log a warning if an existing queue, topic or table has other options than `wanted` (in wire format)."""
-    differing = [name for name, value in wanted.items() if not _is_same(name, info.options.get(name, value), value)]
+    differing = [name for name, value in wanted.items() if not is_same(name, info.options.get(name, value), value)]
     if differing:
         has, wants = (", ".join(option_text(name, each[name]) for name in differing) for each in (info.options, wanted))
         log.warning(
             "the %s %s exists with %s, and not with %s: change it with client.configure() or `penstock %s configure`",
             *(info.kind, info.name, has, wants, info.kind),
         )
-
-
-def _is_same(name: str, one: Any, other: Any) -> bool:
-    if name == "rate" and one is not None and other is not None:
-        return bool(one[0] * other[1] == other[0] * one[1])
-    return bool(one == other)
 
 
 def configure(

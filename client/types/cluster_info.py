@@ -105,6 +105,7 @@ class ClusterInfo:
         members: All nodes.
         protocol: The newest protocol version that all nodes support. It rises once the last node is upgraded.
         free_id: The id to use for the next new node.
+        warning: Why the node runs alone although its configuration lists other nodes, or `""`.
     """
 
     node: int
@@ -117,6 +118,7 @@ class ClusterInfo:
     members: tuple[MemberInfo, ...]
     protocol: int = 1  # nodes of release 0.1.0 do not report this field
     free_id: int | None = None  # nodes before release 0.3.0 do not report this field
+    warning: str = ""
 
     @property
     def primary_endpoint(self) -> str | None:

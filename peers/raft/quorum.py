@@ -17,7 +17,7 @@ def reached(voters: Sequence[int], numbers: Mapping[int, int]) -> int:
     """
     if not voters:
         return 0
-    ordered = sorted((numbers.get(voter, 0) for voter in voters), reverse=True)
+    ordered = sorted([numbers.get(voter, 0) for voter in voters], reverse=True)
     return ordered[size(voters) - 1]
 
 

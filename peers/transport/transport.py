@@ -44,6 +44,7 @@ from .message_filter import MessageFilter
 from .messages import IdentityMessage
 from .named_hosts import NamedHosts
 from .node_identity import NodeIdentities, Objection
+from .ready_sockets import ReadySockets
 from .refusals import AUTH, FAILURES, PROTOCOL, Refusals
 from .subscribers import Subscribers
 from .transfers import Transfers, Way
@@ -62,8 +63,7 @@ UNANSWERED_MAX = 3  # Reconnect to a peer after this many unanswered identity re
 ZERO_COPY = 64 << 10  # Frames with fewer bytes are copied, which is cheaper than zero-copy bookkeeping.
 
 # Use plain integers, because pyzmq's enums cost 2 us per frame.
-NOBLOCK, NOBLOCK_SNDMORE, RCVMORE = int(zmq.NOBLOCK), int(zmq.NOBLOCK | zmq.SNDMORE), int(zmq.RCVMORE)
-POLLIN = int(zmq.POLLIN)
+NOBLOCK, NOBLOCK_SNDMORE = int(zmq.NOBLOCK), int(zmq.NOBLOCK | zmq.SNDMORE)
 NOT_CONNECTED = int(zmq.EHOSTUNREACH)  # Only a ROUTER reports this. A DEALER reports EAGAIN.
 CANNOT_SEND = int(zmq.EAGAIN), NOT_CONNECTED
 CONNECTED, DISCONNECTED = int(zmq.EVENT_HANDSHAKE_SUCCEEDED), int(zmq.EVENT_DISCONNECTED)
@@ -128,8 +128,7 @@ class PeerTransport:
         self._sockets = Sockets(context, election_ms, frame_max, keys)
         self._peers: dict[int, _Peer] = {}
         self._sources: dict[Any, Callable[[Socket], PeerMessage | None]] = {}
-        self._polled: list[tuple[Any, int]] = []
-        self._pollers: list[zmq.Poller] = []
+        self._ready = ReadySockets()
         self._connected: set[int] = set()
         self._lost: list[int] = []
         self.received_bytes = 0  # The number of bytes that the latest `receive` read.
@@ -232,9 +231,7 @@ class PeerTransport:
             return
         for source in (peer.sub, peer.dealer, *peer.monitors):
             if self._sources.pop(source, None) is not None:
-                self._polled.remove((source, POLLIN))
-                for poller in self._pollers:
-                    poller.unregister(source)
+                self._ready.remove(source)
         for socket in (peer.dealer, peer.sub):
             socket.disable_monitor()
         for socket in (peer.dealer, peer.sub, *peer.monitors):
@@ -306,10 +303,12 @@ class PeerTransport:
 
     def _send(self, socket: Socket, frames: list[bytes]) -> bool:
         """Send frames, or drop them if the queue is full. Return False if the receiver is not connected."""
+        self._ready.note_use(socket)
+        send: Any = super(zmq.Socket, socket).send  # This skips a wrapper that is written in Python.
         try:
             for frame in frames[:-1]:
-                socket.send(frame, NOBLOCK_SNDMORE, copy=len(frame) < ZERO_COPY)
-            socket.send(frames[-1], NOBLOCK, copy=len(frames[-1]) < ZERO_COPY)
+                send(frame, NOBLOCK_SNDMORE, len(frame) < ZERO_COPY)
+            send(frames[-1], NOBLOCK, len(frames[-1]) < ZERO_COPY)
         except zmq.ZMQError as error:  # Only the first frame can fail. After that, libzmq accepts the rest.
             if error.errno not in CANNOT_SEND:
                 raise
@@ -321,10 +320,12 @@ class PeerTransport:
     # -- receiving ----------------------------------------------------------------------------------------------------
 
     def register(self, poller: zmq.Poller) -> None:
-        """Register all sockets with `poller`, including the sockets of peers that are added later."""
-        self._pollers.append(poller)
-        for source in self._sources:
-            poller.register(source, POLLIN)
+        """Let messages wake `poller`, also from peers that are added later. Check `has_input` before each wait."""
+        self._ready.register(poller)
+
+    def has_input(self) -> bool:
+        """Return whether messages are waiting that might not wake a poller."""
+        return self._ready.has_input()
 
     def receive(self, now_ms: int, messages_max: int = MESSAGES_MAX, bytes_max: int = BYTES_MAX) -> list[PeerMessage]:
         """Return the messages that have arrived and passed the filter, without blocking.
@@ -347,8 +348,9 @@ class PeerTransport:
         while self._left:
             self.remove_peer(self._left.pop())
         count = self.received_bytes = 0
-        while ready := zmq.zmq_poll(self._polled, 0):
-            for source, _ in ready:
+        # The sockets keep their order, so that a peer's last messages come before the news that it is lost.
+        while ready := self._ready.find():
+            for source in ready:
                 message = self._sources[source](source)
                 if message is not None:
                     received.append(message)
@@ -377,16 +379,12 @@ class PeerTransport:
 
     def _watch(self, source: Socket, read: Callable[[Socket], PeerMessage | None]) -> None:
         self._sources[source] = read
-        self._polled.append((source, POLLIN))
-        for poller in self._pollers:
-            poller.register(source, POLLIN)
+        self._ready.add(source)
 
     def _read(self, source: Socket) -> list[bytes]:
-        return self._read_rest(source, [source.recv(NOBLOCK)])
-
-    def _read_rest(self, source: Socket, frames: list[bytes]) -> list[bytes]:
-        while source.get(RCVMORE):
-            frames.append(source.recv(NOBLOCK))
+        frames = [(frame := source.recv(NOBLOCK, copy=False)).bytes]
+        while frame.more:  # This is faster than asking the socket.
+            frames.append((frame := source.recv(NOBLOCK, copy=False)).bytes)
         self.received_bytes += sum(map(len, frames))
         return frames
 
@@ -437,7 +435,7 @@ class PeerTransport:
         Without keys, unknown nodes can also send messages, and Raft decides whether to use them.
         """
         first = router.recv(NOBLOCK, copy=False)
-        frames = self._read_rest(router, [])
+        frames = self._read(router) if first.more else []
         key_owner = self._key_owner(first)
         sender = 0 if key_owner == 0 else self.filter.sender(first.bytes, key_owner)
         if not sender:

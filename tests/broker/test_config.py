@@ -35,7 +35,7 @@ def test_the_shipped_file_names_every_key_with_its_default() -> None:
     assert parse(text, "x") == Config()
     tables = tomllib.loads(text)
     for section in dataclasses.fields(Config):
-        if section.name not in ("compute", "notify"):
+        if section.name not in ("compute", "notify", "queues", "topics"):
             items = dataclasses.fields(getattr(Config(), section.name))
             keys = {item.metadata["key"] or item.name for item in items if "read" in item.metadata}
             assert set(tables[section.name]) == keys - {"advertise", "max_value"}  # They have no fixed default.

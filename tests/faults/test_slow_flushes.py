@@ -1,9 +1,12 @@
 """Real nodes whose flushes are slow, with the settings that limits.md advises."""
 
 import subprocess
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
+from kit.waiting import wait_until
 from powercut.power_cuts import COMPILE
 
 import penstock
@@ -29,4 +32,37 @@ def test_nodes_with_slow_disks_fail_over_and_keep_leases(tmp_path, flush_ms, ele
         assert client.producer("q").send(b"after").wait() == 1
         message.ack().wait()
         assert client.status()["counters"]["commit_max_ms"] >= flush_ms
+        delay.unlink()
+
+
+def test_a_new_key_and_a_large_first_request_work_while_the_primary_flushes(tmp_path):
+    def keep_busy():
+        with penstock.connect(token=first) as other:
+            while not is_over.is_set():
+                other.producer("q").send(b"busy").wait()
+
+    library, delay, cluster = tmp_path / "slow.so", tmp_path / "delay", PrivateCluster(3, "auth = true\n")
+    subprocess.run([*COMPILE, library, Path(__file__).with_name("slow_flushes.c")], check=True)
+    for node in cluster.nodes.values():
+        node.program = ("env", f"LD_PRELOAD={library}", f"FLUSH_DELAY={delay}", *node.program)
+    is_over = threading.Event()
+    with cluster, ThreadPoolExecutor(2) as threads:
+        (file,) = wait_until(lambda: [*cluster.folder.glob("node-*/data/admin.login")], "there is a password")
+        wait_until(file.with_name("address").exists, "there is a user")
+        address = file.with_name("address").read_text().strip()
+        with penstock.connect(address, user="admin", password=file.read_text().strip()) as admin:
+            admin.create_queue("q")
+            first = admin.users.add_token("first")
+            delay.write_bytes(bytes(60))
+            busy = [threads.submit(keep_busy) for _ in range(2)]
+            try:
+                for number in range(3):
+                    with penstock.connect(token=admin.users.add_token(f"new-{number}")) as client:
+                        epoch = client._connection.session.epoch
+                        client.producer("q").send(bytes(8 << 20)).wait()
+                        assert client._connection.session.epoch == epoch, "the connection was closed"
+            finally:
+                is_over.set()
+            for each in busy:
+                each.result()
         delay.unlink()

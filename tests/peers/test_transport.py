@@ -50,7 +50,7 @@ print(*transport.address, flush=True)
 poller = zmq.Poller()
 transport.register(poller)
 while True:
-    poller.poll()
+    transport.has_input() or poller.poll()
     transport.send([(1, StaleTerm(message.term + 1, 2)) for message in transport.receive(0)])
 """
 

@@ -93,6 +93,9 @@ class Wires:
                 received.append(message)
         return received
 
+    def has_input(self) -> bool:
+        return False  # The world wakes a machine for each message.
+
     def lost(self) -> list[int]:
         lost, self.broken = self.broken, []
         return lost
@@ -203,7 +206,7 @@ class Machine:
 
     def written(self, turn: Turn) -> list[Message]:
         """The writes are durable: what leaves to clients."""
-        return turn.replies + self.node.writes_durable()
+        return ([] if turn.may_reply_first else turn.replies) + self.node.writes_durable()
 
     def settle(self, turn: Turn, now_ms: int) -> list[tuple[int, Any]]:
         """The end of the turn: what leaves to single nodes."""

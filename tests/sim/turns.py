@@ -63,10 +63,12 @@ class Turns:
         if self._crashes(host, "before anything of the turn left"):
             return
         early = machine.publish(turn)
-        if early:
+        if early or (turn.may_reply_first and turn.replies):
             self.world.checks.shown(host, turn)
         for message in early:
             self.world.broadcast(host, message)
+        if turn.may_reply_first and not self._answer(host, machine, turn.replies):
+            return
         if self._crashes(host, "with its broadcast out, and nothing written"):
             return
         if self._crashes(host, "while it wrote"):
@@ -106,7 +108,7 @@ class Turns:
             self.world.note(host.node, "truncates", f"from {turn.writes.truncate_from}")
         if self._crashes(host, "with the turn written, and no message of it out"):
             return
-        if not self._answer(host, machine, turn):
+        if not self._answer(host, machine, machine.written(turn)):
             return
         if host.primary_term != presided:
             host.was_primary = host.primary_term
@@ -116,9 +118,9 @@ class Turns:
                 return
         self._end_turn(host, machine, turn)
 
-    def _answer(self, host: Host, machine: Machine, turn: Turn) -> bool:
+    def _answer(self, host: Host, machine: Machine, replies: list[tuple[bytes, list[bytes]]]) -> bool:
         """What clients are told leaves. False: it crashed on the way."""
-        for route, frames in machine.written(turn):
+        for route, frames in replies:
             reply = wire.parse_reply(frames)
             self.world.checks.replied(host, reply.body)
             if not self.world.operators.receive(route, reply):

@@ -1,0 +1,60 @@
+"""Parses the sections [queues.NAME] and [topics.NAME] of the configuration."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from typing import Any, Final
+
+from ..common.errors import InvalidArgument
+from ..peers.commands import Create
+from ..protocol.kinds import Name
+from ..protocol.queue_options import (
+    QUEUE,
+    TOPIC,
+    Options,
+    check_fairness,
+    check_free,
+    check_options,
+    check_result_queue,
+    pack_options,
+)
+from .config import Declared
+
+NO_LIMIT: Final = "none"  # TOML has no null.
+
+
+def read_declared(tables: Mapping[str, Any]) -> tuple[Declared, Declared]:
+    """Return the declared queues and topics. Raises InvalidArgument, with the name of the key."""
+    queues, topics = tables.get("queues", {}), tables.get("topics", {})
+    if both := sorted(queues.keys() & topics.keys()):
+        raise InvalidArgument(f"queues.{both[0]} and topics.{both[0]} have the same name", "rename one of them")
+    return (
+        Declared(tuple(_read_section(QUEUE, *item) for item in queues.items())),
+        Declared(tuple(_read_section(TOPIC, *item) for item in topics.items())),
+    )
+
+
+def _read_section(kind: str, name: str, table: Any) -> Create:
+    section, options = f"{kind}s.{name}", dict[str, Any]()
+    with _naming(section):
+        if not isinstance(table, dict):
+            raise InvalidArgument("this is not a section", f"write [{kind}s.orders], and the options below it")
+        if inner := [key for key, value in table.items() if isinstance(value, dict)]:
+            raise InvalidArgument(f"{inner[0]} is a section", f'put a name with dots in quotes: [{kind}s."eu.orders"]')
+        check_free(Name().pack(name, "the name"), "the name")
+    for key, value in table.items():
+        with _naming(f"{section}.{key}"):
+            options |= check_options(pack_options({key: None if value == NO_LIMIT else value}), kind)
+    with _naming(section):
+        check_result_queue(name, Options(**options))
+        check_fairness(Options(**options))
+    return Create(name, kind, options, True)
+
+
+@contextmanager
+def _naming(key: str) -> Iterator[None]:
+    try:
+        yield
+    except InvalidArgument as error:
+        raise InvalidArgument(f"{key}: {error.message}", error.hint) from error

@@ -1,0 +1,75 @@
+"""Creates the queues and topics that the configuration declares. It never changes or deletes one."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+
+from ...common.errors import PenstockError
+from ...peers import commands as cmd
+from ...protocol.queue_options import OPTIONS, TABLE, is_same, option_text
+from ...protocol.version import LONG_LIFE_PROTOCOL
+from ..queues.queue import Queue
+from .limit_checks import CREATION_CHECKS
+from .turn_context import TurnContext
+
+logger = logging.getLogger("penstock.daemon")
+
+
+class DeclaredQueues:
+    """The declarations of one configuration, which a primary compares with its state once in each term."""
+
+    def __init__(self, commands: Sequence[cmd.Create] = (), needs_users: bool = False) -> None:
+        self._commands, self._needs_users = commands, needs_users
+        self.term = 0  # The term of the latest comparison.
+
+    def create_missing(self, context: TurnContext) -> None:
+        """Create what is missing, and log what differs."""
+        state = context.state
+        # Some options need a recent protocol, or users. A new broker has both after a moment.
+        if self._commands and (state.protocol < LONG_LIFE_PROTOCOL or (self._needs_users and not state.access.realm)):
+            return
+        self.term = context.raft.term
+        for wanted in self._commands:
+            queue = state.queues.get(wanted.name)
+            if queue is None and wanted.name not in state.tables:
+                _create(context, wanted)
+            elif queue is not None and queue.kind == wanted.kind:
+                _compare(queue, wanted)
+            else:
+                logger.warning(
+                    "the configuration declares the %s %s, but that is a %s: choose another name",
+                    wanted.kind, wanted.name, TABLE if queue is None else queue.kind,
+                )  # fmt: skip
+
+
+def _create(context: TurnContext, wanted: cmd.Create) -> None:
+    try:
+        CREATION_CHECKS[cmd.Create](context.state, wanted, context.limits, None)
+        answer = context.propose(0, 0, wanted)
+        problem = "" if answer.status == "ok" else f"{answer.body['message']} ({answer.body['hint']})"
+    except PenstockError as error:
+        problem = str(error)
+    if problem:
+        logger.error("cannot create the %s %s, which the configuration declares: %s", wanted.kind, wanted.name, problem)
+    else:
+        logger.info("created the %s %s, which the configuration declares", wanted.kind, wanted.name)
+
+
+def _compare(queue: Queue, wanted: cmd.Create) -> None:
+    stored = queue.options._asdict()
+    other = {name: value for name, value in wanted.options.items() if not is_same(name, stored[name], value)}
+    if not other:
+        return
+    flags = " ".join(_format_flag(name, value) for name, value in other.items())
+    is_fixed = any(OPTIONS[name].fixed for name in other)
+    logger.warning(
+        "the %s %s keeps %s, which differs from the configuration: correct the file, or %s",
+        queue.kind, queue.name, ", ".join(option_text(name, stored[name]) for name in other),
+        f"use a new {queue.kind}" if is_fixed else f"run `penstock {queue.kind} configure {queue.name} {flags}`",
+    )  # fmt: skip
+
+
+def _format_flag(name: str, value: object) -> str:
+    flag, _, text = option_text(name, value).partition("=")
+    return f"--{flag.replace('_', '-')} {'none' if value is None else text}"
