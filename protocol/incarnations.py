@@ -7,6 +7,7 @@ queue. See docs/internals/decisions/0060-references.md.
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
 from ..common.errors import NotFound
@@ -17,6 +18,12 @@ INCARNATION: Final = "incarnation"  # The key in replies.
 INCARNATIONS: Final = "incarnations"
 INCARNATIONS_REVISION: Final = PROTOCOLS[LONG_LIFE_PROTOCOL].revision
 TASK_CLIENT: Final = "penstock-task"  # The name of the client with which the workers of all releases read parents.
+
+
+def read_creation_ms(incarnation: str) -> int:
+    """Return the log time at which a queue was first created, or 0 if its incarnation does not tell."""
+    found = re.fullmatch(r"\d+\.([0-9a-f]+)", incarnation)
+    return int(found[1], 16) if found else 0
 
 
 def deleted(name: str, is_replaced: bool = False, kind: str = "queue") -> NotFound:

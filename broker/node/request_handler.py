@@ -38,11 +38,11 @@ from ..requests.overview import Overview
 from ..requests.payload_reader import PayloadReader, ReadResult
 from ..requests.permissions import only_of
 from ..requests.proposals import BULK_WORK, DIRECT, PROPOSALS, Args, Bounds, MakeProposal, Proposal
-from ..requests.references import NOTHING, PARENT_READS, check_read_of_task, take_incarnations
+from ..requests.references import NOTHING, PARENT_READS, check_read_of_task, mark_deleted, take_incarnations
 from ..requests.reruns import rerun
 from ..requests.schedule_runner import ScheduleRunner
 from ..state.access import AccessTable, Caller
-from ..state.once import known_answer
+from ..state.once import find_first_ms, known_answer
 from ..state.sessions import Answer, Session
 from ..state.state import State
 from .about_node import OF_THIS_NODE, AboutNode
@@ -302,6 +302,8 @@ class RequestHandler:
             self._note_room(session, request.op, args, answer.status)
         elif operation.effect.access:
             self._after_access_change(command)
+        if once and "repeated" in answer.body:
+            return mark_deleted(context.state, command, answer, find_first_ms(context.state, session.user, once))
         return answer
 
     def _free_ids(self, args: Args) -> None:

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from ...peers import commands as cmd
 from ...protocol.access import SEE
-from ...protocol.incarnations import INCARNATION, INCARNATIONS, deleted
+from ...protocol.incarnations import INCARNATION, INCARNATIONS, deleted, read_creation_ms
 from ...protocol.operations import INCARNATIONS_KIND
 from ...protocol.queue_options import QUEUE, TOPIC
 from ...protocol.wire import Request
 from ..queues.message_ranges import parents_in
 from ..state.access import Caller
+from ..state.sessions import Answer
 from ..state.state import State
 from .proposals import Args
 
@@ -40,6 +42,18 @@ def check_incarnation(state: State, op: str, name: str, incarnation: str) -> Non
     """Raise NotFound if the queue or topic with this incarnation was deleted."""
     if state.queues.find(name, incarnation) is None:
         raise deleted(name, name in state.queues, TOPIC if op == "read" else QUEUE)
+
+
+def mark_deleted(state: State, command: cmd.Command, answer: Answer, first_ms: int) -> Answer:
+    """Add to a repeated reply the name of a queue that was deleted after the first request at `first_ms`."""
+    if type(command) is cmd.AppendMessages:
+        gone = [] if state.queues.find(command.queue, answer.body.get(INCARNATION, "")) else [command.queue]
+    elif type(command) is cmd.Transact:  # Its reply has no incarnations, but they end with the time of the creation.
+        queues = {name: state.queues.get(name) for name, *_ in command.sends}
+        gone = [name for name, it in queues.items() if it is None or read_creation_ms(it.incarnation) > first_ms]
+    else:
+        return answer
+    return Answer(answer.status, answer.body | {"deleted": gone[0]}) if gone else answer
 
 
 def check_read_of_task(state: State, args: dict[str, Any]) -> None:

@@ -55,6 +55,12 @@ def known_answer(state: State, user: int, once: str, now_ms: int = 0) -> Body | 
     return None if known is None else known[1]
 
 
+def find_first_ms(state: State, user: int, once: str) -> int:
+    """Return the log time of the request whose reply is stored for a user's idempotency key, or 0."""
+    row = state.tables[ONCE].find(f"{user}/{once}", state.stamp_ms)
+    return 0 if row is None or row.expires_ms is None else row.expires_ms - KEPT_MS
+
+
 def _stored(state: State, user: int, once: str, now_ms: int = 0) -> Fields | None:
     """Return the stored (command code, reply body, checksum) for a user's idempotency key, or None."""
     table = state.tables.get(ONCE)

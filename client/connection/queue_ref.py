@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterable, Mapping
 from typing import Any, TypeVar
 
@@ -10,6 +11,12 @@ from ..session.request import Request
 from .steps import AllOf, Steps, raise_in
 
 T = TypeVar("T")
+log = logging.getLogger("penstock")
+
+
+def warn_of_stale_key(once: object, queue: str) -> None:
+    """Log that a request was skipped because its idempotency key was used for a queue that has been deleted."""
+    log.warning("nothing is sent, since the key %r was used before %s was deleted: use another key", once, queue)
 
 
 class QueueRef:

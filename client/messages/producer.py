@@ -22,6 +22,7 @@ from ...protocol.operations import ONCE
 from ..connection.alarm import Alarm
 from ..connection.base_connection import BaseConnection
 from ..connection.closing import Closing
+from ..connection.queue_ref import warn_of_stale_key
 from ..connection.steps import Deadline, Steps, Wait
 from ..connection.sync_methods import SyncMethods
 from ..large.stubs import with_stubs
@@ -411,6 +412,8 @@ class BaseProducer(Generic[R]):
         self._end(tracked.batch, tracked.batch.answer or NOT_STORED, refused[0].error if refused else None, count)
 
     def _end(self, batch: Batch, body: Mapping[str, Any], error: PenstockError | None, refused: int) -> None:
+        if "deleted" in body and "jobs" not in batch.properties():  # A submission has a warning of its own.
+            warn_of_stale_key(batch.properties()["once"], self.queue)
         self._batcher.answered(batch, body["offset"], body["index"], error)
         batch.answer = body
         if batch.span is not None:

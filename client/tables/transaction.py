@@ -22,6 +22,7 @@ from ...protocol.limits import CHANGES_MAX, DELAY_MAX_MS, SENDS_MAX
 from ...protocol.operations import AMOUNT, ONCE, VERSION
 from ..connection.base_connection import BaseConnection
 from ..connection.operations import describe
+from ..connection.queue_ref import warn_of_stale_key
 from ..connection.steps import Steps, Wait
 from ..connection.sync_methods import SyncMethods
 from ..connection.traced_steps import Pack, traced
@@ -59,6 +60,7 @@ class BaseTransaction:
         self.sums: list[int] = []
         self.sent: list[str] = []
         self.repeated = self.differs = False
+        self._is_stale = False  # Whether the ids in `sent` belong to a queue that was deleted.
         self._connection: Any = connection
         self._once = None if once is None else ONCE.pack(once, "once")
         self._read: dict[tuple[str, str], Row | None] = {}
@@ -232,7 +234,9 @@ class BaseTransaction:
         self._settled.finish()
         self._connection.saw(body["version"])
         self.version, self.sums, self.repeated = body["version"], list(body["sums"]), bool(body.get("repeated"))
-        self.differs = bool(body.get("differs"))
+        self.differs, self._is_stale = bool(body.get("differs")), "deleted" in body
+        if self._is_stale:
+            warn_of_stale_key(self._once, body["deleted"])
         # If `once` was used before, the offsets belong to the earlier transaction, which may have had a different
         # number of batches.
         for batch, first in zip(self._batches, body["offsets"], strict=False):
