@@ -241,6 +241,27 @@ def test_a_topic_is_read_by_offset_and_by_groups(web: TestClient, client: pensto
 
 
 @pytest.mark.slow
+def test_one_request_submits_a_job_and_returns_its_result(web: TestClient, client: penstock.Client, queue: str) -> None:
+    def post(wait_ms: int, status: int, key: str) -> Any:
+        headers = {"Idempotency-Key": f"{queue}-{key}"}
+        answer = web.post(f"/v1/queues/{queue}/jobs?wait_ms={wait_ms}", json={"a": 1}, headers=headers)
+        assert answer.status_code == status, answer.text
+        return answer
+
+    with ThreadPoolExecutor(1) as thread, client.consumer(queue, prefetch=0) as consumer:
+        waiting = thread.submit(post, 30_000, 200, "first")
+        consumer.receive(30).complete(3)
+        answer = waiting.result()
+    assert answer.json() == {"id": f"{queue}/0", "status": "done", "value": 3, "error": None, "traceback": None}
+    assert web.get(answer.url.join(answer.headers["Location"])).json() == answer.json()
+    assert post(0, 200, "first").json() == answer.json()
+    assert [*post(0, 202, "late").json().values()][:2] == [f"{queue}/1", "queued"]
+    post(30_001, 400, "too long")
+    client.delete(queue)
+    post(0, 404, "first")
+    post(0, 404, "no queue")
+
+
 def test_a_job_from_its_arguments_to_its_result(web: TestClient, client: penstock.Client, queue: str) -> None:
     (id,) = call(web, "POST", f"/queues/{queue}/jobs?task=add&time_limit_ms=5000&cores=2", 201, json={"a": 1})["ids"]
     assert call(web, "GET", f"/jobs/{id}/result", 202)["status"] == "queued"

@@ -8,21 +8,23 @@ from typing import Annotated, Any, Final
 from fastapi import Depends, Request, Response
 from fastapi.responses import PlainTextResponse
 
+from ...client import AsyncJob
 from ...client.types.info import Reason
 from ...client.types.job_details import JobDetails
 from ...client.types.job_search import JobRow
-from ...common.errors import JobFailed, Timeout, TooLarge
+from ...common.errors import JobFailed, NotFound, PenstockError, Timeout, TooLarge
 from ...protocol.headers import SET_BY_CLIENTS, TASK, TIME_LIMIT
 from ...protocol.job_needs import NEED_OPTIONS
 from ...protocol.job_status import JobStatus
+from ...protocol.kinds import Integer
 from ...protocol.operations import OPERATIONS
 from ...protocol.values import may_hold_pandas
-from ..access import Caller
+from ..access import Caller, caller_of
 from ..plain import apart
 from .answers import Answer, Api
-from .bodies import MSGPACK, PANDAS_MAX, VALUE_BODY, VALUE_MAX, Once, accepts, value_in
-from .kinds import Flag, InAddress, Limit, Offset, QueueName, Wait
-from .messages import OPTIONS, Sent, send
+from .bodies import MSGPACK, PANDAS_MAX, REPEATED, VALUE_BODY, VALUE_MAX, Once, accepts, value_in
+from .kinds import WAIT_MAX_MS, Flag, InAddress, Limit, Offset, QueueName, Wait
+from .messages import OPTIONS, Sent, commit_items, send
 
 api = Api("jobs")
 
@@ -37,16 +39,58 @@ FILTERS: Final = {
 }
 
 
-@api.post("/queues/{name}/jobs", response_model=Sent, responses={201: {"model": Sent}}, openapi_extra=VALUE_BODY)
+@dataclass(frozen=True)
+class Result:
+    """A job's outcome, or its current status if it has not finished.
+
+    `value` is the job's return value. `error` says why there is no value, and `traceback` is set if the task raised an
+    exception.
+    """
+
+    id: str
+    status: str
+    value: Any = None
+    error: str | None = None
+    traceback: str | None = None
+
+
+RESULT_RESPONSES: Final[dict[int | str, dict[str, Any]]] = {
+    200: {"content": {MSGPACK: {"schema": {"type": "string", "format": "binary"}}}},
+    202: {"model": Result, "description": "The job has not finished"},
+}
+
+
+@api.post(
+    "/queues/{name}/jobs",
+    response_model=Sent | Result,
+    responses={**RESULT_RESPONSES, 201: {"model": Sent}},
+    openapi_extra=VALUE_BODY,
+)
 async def submit(
     name: QueueName,
     request: Request,
     client: Caller,
     once: Once,
-    options: Annotated[dict[str, Any], Depends(InAddress(OF_JOBS))],
+    options: Annotated[dict[str, Any], Depends(InAddress({**OF_JOBS, "wait_ms": Integer(0, WAIT_MAX_MS)}))],
 ) -> Response:
-    """Submit a job. The request body holds the job's arguments. Repeat `after` to wait for several jobs."""
-    return await send(client, request, name, [await value_in(request)], once, **options)
+    """Submit a job. The request body holds the job's arguments. Repeat `after` to wait for several jobs.
+
+    With `wait_ms`, the response is the same as for `GET /jobs/{queue}/{offset}/result`, and `Location` has that
+    address. The status is 202 if the job was submitted, but its result is late or cannot be returned.
+    """
+    if (wait_s := options.pop("wait", None)) is None:
+        return await send(client, request, name, [await value_in(request)], once, **options)
+    with caller_of(request).waiting():
+        transaction = await commit_items(client, request, name, [await value_in(request)], once, **options)
+        if transaction._is_stale:  # The id may belong to another job by now.
+            raise NotFound(f"this Idempotency-Key was used before the queue {name} was deleted", "use another key")
+        (id,) = transaction.sent
+        try:
+            answer = await _answer_with_result(client.job(id), request, wait_s)
+        except PenstockError as error:  # The job exists, and an error status would invite a second submission.
+            answer = Answer(Result(id, JobStatus.UNKNOWN, error=str(error)), 202)
+    answer.headers.update({"Location": f"../../jobs/{id}/result", **(REPEATED if transaction.repeated else {})})
+    return answer
 
 
 @dataclass(frozen=True)
@@ -91,37 +135,18 @@ async def explain_job(queue: QueueName, offset: Offset, client: Caller) -> list[
     return await client.job(f"{queue}/{offset}").explain()
 
 
-@dataclass(frozen=True)
-class Result:
-    """A job's outcome, or its current status if it has not finished.
-
-    `value` is the job's return value. `error` says why there is no value, and `traceback` is set if the task raised an
-    exception.
-    """
-
-    id: str
-    status: str
-    value: Any = None
-    error: str | None = None
-    traceback: str | None = None
-
-
-@api.get(
-    "/jobs/{queue}/{offset}/result",
-    response_model=Result,
-    responses={
-        200: {"content": {MSGPACK: {"schema": {"type": "string", "format": "binary"}}}},
-        202: {"model": Result, "description": "The job has not finished"},
-    },
-)
+@api.get("/jobs/{queue}/{offset}/result", response_model=Result, responses=RESULT_RESPONSES)
 async def result_of_job(queue: QueueName, offset: Offset, request: Request, client: Caller, wait: Wait) -> Response:
     """Return a job's result, waiting up to `wait_ms` for the job to finish.
 
     With `Accept: application/msgpack`, the response is the job's return value exactly as the broker stores it.
     """
-    job = client.job(f"{queue}/{offset}")
+    return await _answer_with_result(client.job(f"{queue}/{offset}"), request, wait)
+
+
+async def _answer_with_result(job: AsyncJob, request: Request, wait_s: float) -> Response:
     try:
-        await job.wait(wait)
+        await job.wait(wait_s)
     except Timeout:
         return Answer(Result(job.id, await job.status()), 202)
     outcome = job.outcome

@@ -13,6 +13,7 @@ from fastapi import Depends, Query, Request, Response
 from ...client.async_client import AsyncClient
 from ...client.messages.message import BaseMessage
 from ...client.messages.shared_leases import LeasedMessage
+from ...client.tables.transaction import BaseTransaction
 from ...common.errors import InvalidArgument
 from ...protocol.headers import KEY, SET_BY_CLIENTS
 from ...protocol.kinds import FLAG, MAP, ListOf, Text
@@ -67,7 +68,23 @@ async def send(
     headers: dict[str, Any] | None = None,
     **options: Any,
 ) -> Response:
-    """Publish `items` atomically. Bytes are sent as messages, and other values as the arguments of jobs."""
+    """Publish `items` atomically, and return the response with their ids."""
+    transaction = await commit_items(client, request, queue, items, once, headers, **options)
+    return (
+        Answer(Sent(transaction.sent), 200, REPEATED) if transaction.repeated else Answer(Sent(transaction.sent), 201)
+    )
+
+
+async def commit_items(
+    client: AsyncClient,
+    request: Request,
+    queue: str,
+    items: list[Any],
+    once: str | None,
+    headers: dict[str, Any] | None = None,
+    **options: Any,
+) -> BaseTransaction:
+    """Publish `items` in one transaction. Bytes are sent as messages, and other values as the arguments of jobs."""
     # Do not attach tracing headers to idempotent requests. A retry has a different trace but must produce the same
     # message.
     trace = trace_in(request) if once is None else {}
@@ -79,9 +96,7 @@ async def send(
                 await asyncio.sleep(0)  # Let other requests run.
     if transaction.differs:
         raise InvalidArgument("this Idempotency-Key was used for another request", "give each request its own key")
-    if transaction.repeated:
-        return Answer(Sent(transaction.sent), 200, REPEATED)
-    return Answer(Sent(transaction.sent), 201)
+    return transaction
 
 
 SENDS: Final[dict[str, Any]] = {
