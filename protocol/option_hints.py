@@ -5,6 +5,7 @@ from typing import Final
 
 OURS: Final = {
     "retries": "max_failures", "max_retries": "max_failures", "countdown": "delay", "eta": "due", "expires": "ttl",
+    "batch_size": "batch",
 }  # fmt: skip
 
 

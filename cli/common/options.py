@@ -28,6 +28,7 @@ from .other_words import understood
 from .output import note, warn
 from .placed_arguments import check_order, placed
 from .repeated_options import settle_repeats
+from .swallowed_words import refuse_swallowed_dry_run
 
 if TYPE_CHECKING:
     from ...client import Client
@@ -136,6 +137,14 @@ class Options:
         where = list(self.endpoints)
         with self.reaching(where, read_only):
             return connect([*self.endpoint] or None, user=self.user, retry_for=self.patience, read_only=read_only)
+
+    def outlast_elections(self, client: Client) -> None:
+        """Make a client that is about to wait for jobs as patient as a Python program's, unless --timeout is given."""
+        from ...client.connection.base_connection import LONG_OUTAGE_MS
+
+        if self.timeout is None:
+            with client._connection.lock:
+                client._connection.retry_for(LONG_OUTAGE_MS)
 
     @contextmanager
     def reaching(self, where: Sequence[str], read_only: bool = False) -> Iterator[None]:
@@ -288,6 +297,7 @@ class Command(click.Command):
                     formatter.write_dl(records)
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        refuse_swallowed_dry_run(ctx, args)
         words = placed(self, ctx, args)
         try:
             rest = super().parse_args(ctx, [*words])

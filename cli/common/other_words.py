@@ -100,6 +100,7 @@ LONG: Final = {
     "job cancel ID": ("stop", "kill", "revoke"),
     "token delete NAME": ("revoke",),
     "job run -- COMMAND": ("sbatch", "srun", "qsub", "exec"),
+    "job run --local -- COMMAND {} ::: FILES": ("parallel", "xargs"),
     "job show ID": ("show", "inspect", "sacct"),
     "queue list": ("list", "ls"),
     "job list": ("list", "ls", "ps", "qstat", "sacct"),
@@ -116,7 +117,7 @@ LONG: Final = {
     "events": ("tail", "follow", "watch", "monitor"),
     "top": ("monitor",),
     "web": ("ui", "dashboard", "console", "flower"),
-    "schedule add NAME --queue QUEUE --cron LINE": ("cron", "beat", "every"),
+    "schedule add NAME --queue QUEUE --cron LINE": ("cron", "crontab", "beat", "every"),
     "init": ("config", "configure", "setup", "settings"),
     "queue configure NAME": ("config", "configure", "set", "settings"),
 }

@@ -23,6 +23,7 @@ OTHER_OPTIONS: Final = {
     "--json": ("-o", "--output", "--format"),
     "--ranks": ("-c", "-w", "--concurrency", "--workers", "--processes"),
     "--tasks": ("-A", "--app", "--module"),
+    "--listen": ("-p", "--port", "--host", "--bind"),
     "--endpoint": ("-s", "--server", "--broker", "--url", "--host", "--port", "--address"),
     "--follow": ("-f", "--tail", "--watch"),
     "--limit": ("-n", "--count", "--max", "--tail"),
@@ -108,6 +109,7 @@ def option_hint(error: click.NoSuchOption) -> str:
     if error.option_name in VERBOSE:
         return f"--json prints all details, and `{error.ctx.command_path} --help` explains the command"
     same = [name for name, others in OTHER_OPTIONS.items() if error.option_name in others and name in known]
+    same = ["--listen"] if "--listen" in same else same  # Every command has --endpoint, but a server listens.
     if not same and not error.possibilities and any(each.name == "arguments" for each in error.ctx.command.params):
         example = f'{{"{error.option_name.lstrip("-")}": 3}}'
         return f"give a task's arguments as JSON, such as '{example}', or see {error.ctx.command_path} --help"

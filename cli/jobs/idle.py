@@ -24,10 +24,11 @@ def explain_if_idle(client: Client, waiting: Callable[[], Iterable[Job]], option
     """While the block runs, print once on stderr why no pool takes the jobs, if that is the case.
 
     `waiting` returns some of the unfinished jobs. With --json nothing is printed, because programs parse stderr for
-    errors.
+    errors. From now on, the client outlasts an election.
     """
     from ...client.jobs.idle import PATIENCE_S, why_not_taken
 
+    options.outlast_elections(client)
     stopping, log = threading.Event(), logging.getLogger("penstock.idle")
 
     def look() -> None:

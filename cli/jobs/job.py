@@ -185,6 +185,7 @@ def result(
         if csv is not None or parquet is not None:
             jobs._run(jobs._check_exist())
             if wait:
+                options.outlast_elections(client)
                 jobs.wait(timeout=wait)
             note_mixed_code(jobs, options)
             return save_csv(jobs, csv) if csv is not None else save_parquet(jobs, str(parquet))

@@ -24,11 +24,14 @@ from ...protocol.headers import COMMAND, EXECUTABLE, KEEP_OUTPUT
 from ..common import output
 from ..common.exit_codes import OK
 from ..common.options import Command, Options, complete_names
+from ..common.swallowed_words import DRY_RUN, find_taken_words, list_options
 from .from_table import SHOWN_MAX, Source, opened, print_dry_run, table_flags
 from .notify import check_notify, notify_option, watch_submitted
 from .outputs import Outputs
 from .placeholders import (
     LISTS,
+    OF_COLUMNS,
+    OF_FILES,
     PARALLEL,
     check_columns,
     command_for_row,
@@ -56,7 +59,24 @@ def variable(value: str) -> tuple[str, str]:
     return name, text if equals else os.environ[name]
 
 
-@click.command(cls=Command, context_settings={"allow_interspersed_args": False})
+class _RunCommand(Command):
+    """A command that notices if --resume lacks its directory. In other tools, that option is a plain flag."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        for option, value, following in () if ctx.resilient_parsing else find_taken_words(ctx, args):
+            if option != "--resume" or value == DRY_RUN or os.path.isdir(value):  # `Command` refuses --dry-run.
+                continue
+            is_option = (value.partition("=")[0] if value.startswith("--") else value[:2]) in list_options(ctx)
+            has_place = OF_FILES.search(following) or OF_COLUMNS.search(following)
+            if is_option or (has_place and not following.startswith("-") and shutil.which(value)):
+                raise click.UsageError(
+                    f"--resume needs a directory, as in --resume results {value}. If you mean a directory with the "
+                    f"name {value}, write --resume={value}", ctx,
+                )  # fmt: skip
+        return super().parse_args(ctx, args)
+
+
+@click.command(cls=_RunCommand, context_settings={"allow_interspersed_args": False})
 @click.argument("command", nargs=-1, required=True, metavar="[--] COMMAND...")
 @click.option(
     "--queue",

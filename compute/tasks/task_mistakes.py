@@ -113,7 +113,7 @@ def _refuse_wrong_options(task: Any, job_options: Collection[str]) -> None:
     if unknown := task.job_options.keys() - job_options:
         raise InvalidArgument(
             f"task {task.name!r} has unknown options: {', '.join(sorted(unknown))}",
-            f"{use_instead(min(unknown), job_options)}the options for jobs are {', '.join(job_options)}",
+            f"{use_instead(min(unknown), {*job_options, 'batch'})}the options for jobs are {', '.join(job_options)}",
         )
     for name, value in task.job_options.items():
         try:

@@ -5,19 +5,24 @@ from __future__ import annotations
 import json
 import signal
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from threading import Event
 from typing import Any
 
 import pytest
 from kit.terminal import Window
+from kit.waiting import wait_until
 
+from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.cli.local.processes import PENSTOCK
 from penstock.client import connect
 from penstock.client.display.running import Running
 from penstock.client.display.waiting import RUNNING_MAX, Waiting
 from penstock.client.jobs import idle
+from penstock.client.jobs.array_reading import ArrayWait
 from penstock.testing import Broker
 
-from .conftest import Shell
+from .conftest import Here, Shell
 
 pytestmark = pytest.mark.slow
 
@@ -117,3 +122,28 @@ def test_a_job_behind_others_is_only_a_matter_of_time(timed: Shell, broker: Brok
         assert [client._run(idle.why_not_taken("q", offset)) for offset in (0, 8)] == ["", ""]
         client.pause("q")
         assert client._run(idle.why_not_taken("q", 8)) == "queue q is paused: resume it"
+
+
+@pytest.mark.parametrize(("words", "code"), [([], 0), (["--timeout", "1s"], 6)], ids=["patient", "timeout"])
+def test_a_waiting_command_outlasts_an_outage_unless_it_has_a_timeout(tmp_path, monkeypatch, capfd, words, code):
+    def interrupt_service():
+        with connect(daemon.listen) as client:
+            wait_until(lambda: client.describe("work").ready, "the job is submitted")
+        is_waiting.wait(60)
+        daemon.stop()
+        is_over.wait(3)  # The outage lasts longer than the command's patience for its first connection.
+        daemon.start()
+        with connect(daemon.listen) as client, client.consumer("work") as consumer:
+            consumer.receive(60).complete(42)
+
+    wait_more, is_waiting, is_over = ArrayWait.more, Event(), Event()
+    monkeypatch.setattr("penstock.cli.common.options.PATIENCE_S", 1.0)
+    monkeypatch.setattr(ArrayWait, "more", lambda self: is_waiting.set() or wait_more(self))
+    with PrivateDaemon(listen=f"ipc://{tmp_path}/s") as daemon, ThreadPoolExecutor(1) as thread:
+        here = Here(daemon.listen, monkeypatch, capfd)
+        here.ok("queue", "create", "work")
+        outage = thread.submit(interrupt_service)
+        done = here("job", "submit", "work", "1", "--wait", *words)
+        is_over.set()
+        outage.result()
+    assert (done.returncode, "42" in done.stdout) == (code, not code), done.stderr

@@ -201,3 +201,13 @@ def test_an_id_is_read_as_it_was_copied(shell: Any, queue: str, words: str) -> N
     shell.ok("job", "submit", queue, "--array", "1-3")
     assert shell.json("job", "show", *words.format(q=queue).split())[0]["id"] == f"{queue}/1"
     assert [row["id"] for row in shell.json("job", "cancel", f"{queue}/0,{queue}/2")] == [f"{queue}/0", f"{queue}/2"]
+
+
+@pytest.mark.parametrize(
+    ("typed", "hint"),
+    [("web --port 1", "use --listen instead"), ("status --port 1", "use --endpoint instead"),
+     ("cron", "schedule add"), ("parallel gzip {} ::: a", "job run")],
+)  # fmt: skip
+def test_a_hint_leads_to_what_was_meant(typed: str, hint: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(typed.split()) == 2
+    assert hint in capsys.readouterr().err

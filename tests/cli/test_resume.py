@@ -170,3 +170,23 @@ def test_results_and_long_outputs_are_kept_for_months():
         )
         assert run(*words, env=os.environ | {"PYTHONPATH": os.path.abspath(f"{days}")})[:2] == expected
     assert ran() == ["a", "big"]
+
+
+@pytest.mark.parametrize(
+    "words",
+    ["--resume --dry-run -- rm {}", "--cwd --dry-run rm {}", "--resume --keep-output rm {}", "--resume -j2 rm {}",
+     "--resume rm {}", "--resume rm ./{}"],
+)  # fmt: skip
+def test_an_option_without_its_value_runs_nothing(words):
+    Path("data.txt").touch()
+    code, _, errors = run(*LOCAL, *words.split(), ":::", "data.txt")
+    assert (code, os.listdir()) == (2, ["data.txt"])
+    assert f"{words.split()[0]} needs a".encode() in errors
+
+
+@pytest.mark.long_except("test --")
+@pytest.mark.parametrize(
+    "words", ["--resume test -- {}", "--resume=test {}", "--resume test env {}", "--resume old {}"]
+)
+def test_a_directory_may_have_the_name_of_a_program(words):
+    assert run(*LOCAL, *words.split(), ":::", "echo")[:2] == (0, b"\n")

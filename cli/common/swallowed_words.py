@@ -1,0 +1,41 @@
+"""Finds options that have taken the next word as their value, although the user meant something else by that word."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
+
+import click
+
+DRY_RUN: Final = "--dry-run"
+
+
+class TakenWord(NamedTuple):
+    """A value that is not joined to its option with `=`, and the word after it, or ""."""
+
+    option: str
+    value: str
+    following: str
+
+
+def list_options(ctx: click.Context) -> dict[str, click.Option]:
+    """Return the options of a command by each of their spellings."""
+    return {name: it for it in ctx.command.get_params(ctx) if isinstance(it, click.Option) for name in it.opts}
+
+
+def find_taken_words(ctx: click.Context, words: Sequence[str]) -> Iterator[TakenWord]:
+    """Yield the words that options take as their values."""
+    options, at = list_options(ctx), 0
+    while at + 1 < len(words) and words[at] != "--" and (ctx.allow_interspersed_args or words[at].startswith("-")):
+        if words[at] in options and not options[words[at]].is_flag:
+            yield TakenWord(words[at], words[at + 1], words[at + 2] if at + 2 < len(words) else "")
+            at += 1
+        at += 1
+
+
+def refuse_swallowed_dry_run(ctx: click.Context, words: Sequence[str]) -> None:
+    """Raise UsageError if an option would take --dry-run as its value, because the command would then really run."""
+    if DRY_RUN in words and DRY_RUN in list_options(ctx) and not ctx.resilient_parsing:
+        for taken in find_taken_words(ctx, words):
+            if taken.value == DRY_RUN:
+                raise click.UsageError(f"{taken.option} needs a value: write {taken.option} VALUE {DRY_RUN}", ctx)
