@@ -3,10 +3,12 @@
 import runpy
 
 import pytest
+import zmq
 from kit.examples import write_files
 
 import penstock
 from penstock.cli.local.private_cluster import PrivateCluster
+from penstock.cli.local.private_daemon import PrivateDaemon
 
 pytestmark = pytest.mark.slow
 
@@ -42,3 +44,33 @@ def test_the_primary_dies_before_its_reply_to_each_request_is_read(tmp_path):
         with penstock.connect(cluster.endpoints) as control:
             mail = control.describe("mail")
     assert (len(killed), bodies, mail.done, mail.ready, mail.leased) == (3, [b"one"], 1, 1, 0)
+
+
+def test_requests_after_ctrl_c_get_their_own_replies(tmp_path, monkeypatch):
+    def interrupt(socket):
+        monkeypatch.undo()
+        raise KeyboardInterrupt
+
+    (path,) = write_files("messaging/any-language.md", tmp_path)
+    with PrivateDaemon() as daemon:
+        client = runpy.run_path(str(path))["Client"](daemon.endpoint)
+        client.request("create", name="mail", kind="queue")
+        for method in ("recv_multipart", "send_multipart"):
+            monkeypatch.setattr(zmq.Socket, method, lambda socket, *_: interrupt(socket))
+            with pytest.raises(KeyboardInterrupt):
+                client.request("pull", queue="mail", messages=1)
+            with pytest.raises(RuntimeError, match="NotFound"):
+                client.request("append", [[b"x"], None], queue="absent", count=1)
+            assert client.request("describe", name="mail")[0]["name"] == "mail"
+        client.disconnect()
+
+
+def test_a_token_logs_in(tmp_path):
+    (path,) = write_files("messaging/any-language.md", tmp_path)
+    with PrivateDaemon("[security]\nauth = true\n") as daemon:
+        address, password = ((daemon.data / name).read_text().strip() for name in ("address", "admin.login"))
+        with penstock.connect(address, user="admin", password=password) as admin:
+            token = admin.users.add_token("my-client")
+        client = runpy.run_path(str(path))["Client"](token=str(token))
+        assert client.request("whoami")[0]["user"] == "admin"
+        client.disconnect()
