@@ -100,8 +100,9 @@ def test_write_read_and_clear(asks: dict[str, Ask], write: Ask, read: Any) -> No
     assert "syntax" in write("INSERT riders", code=400)["message"]
     assert write("DELETE FROM riders WHERE id = 5")["changed"] == 0
     many = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT ?) SELECT i FROM n"
-    assert "at most 1000 changes" in write(f"INSERT INTO riders (name) {many}", 1001, code=413)["message"]
-    write(f"INSERT INTO riders (name) {many}", 700)
+    assert "at most 999 changes" in write(f"INSERT INTO riders (name) {many}", 1000, code=413)["message"]
+    write(f"INSERT INTO riders (name) {many}", 999)
+    assert write("DELETE FROM riders WHERE id > 701")["changed"] == 299
     assert asks["wilma"]("DELETE", "/rows")["changed"] == 702
     assert read("SELECT * FROM riders") == []
 

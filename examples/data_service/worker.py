@@ -25,7 +25,7 @@ LEASE = "10s"
 IDLE = "1s"
 READS_MAX = 10  # The maximum number of reads that a worker receives at once.
 TOO_MUCH = {  # Error messages for transactions that exceed a limit of the broker.
-    penstock.LimitReached: "a statement makes at most 1000 changes",
+    penstock.LimitReached: "a statement makes at most 999 changes",  # The lock counts as a row too.
     penstock.TooLarge: "the changed rows are too large together",
     penstock.QueueFull: "there is no room for more rows",
 }

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 from http.client import HTTPException
@@ -28,7 +29,7 @@ POSTAL_CODES = {
     "FR": r"(0[1-9]|[1-8][0-9]|9[0-8])[0-9]{3}",
 }
 # This environment variable holds a URL such as https://api.zippopotam.us/{country}/{code}. The service must respond
-# with 404 if the postal code does not exist.
+# with 404 or with {"result": false} if the postal code does not exist.
 CHECK_URL = "POSTCODE_URL"
 CHECK_S = 2.0
 
@@ -83,8 +84,8 @@ def mistake(given: dict[str, str], field: str) -> str | None:
 def exists(url: str) -> bool:
     """Ask a web service whether a postal code exists. Raises ValueError if the service is unavailable."""
     try:
-        with urlopen(url, timeout=CHECK_S):
-            return True
+        with urlopen(url, timeout=CHECK_S) as response:
+            return not _is_denial(response.read())
     except HTTPError as error:
         error.close()  # An HTTPError is also an open response.
         if error.code == 404:
@@ -93,3 +94,11 @@ def exists(url: str) -> bool:
     except (OSError, HTTPException) as error:
         reason = error
     raise ValueError(f"nobody can check the postal code now, try again later ({reason})")
+
+
+def _is_denial(body: bytes) -> bool:
+    try:
+        answer = json.loads(body)
+    except ValueError:  # Such a service answers with the status alone.
+        return False
+    return isinstance(answer, dict) and answer.get("result") is False

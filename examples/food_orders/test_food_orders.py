@@ -271,8 +271,10 @@ def test_postal_codes_and_phones(country: str, code: str) -> None:
 def test_a_service_may_check_postal_codes(monkeypatch: pytest.MonkeyPatch) -> None:
     class Service(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
-            self.send_response({"/GB/N1%209GU": 200, "/GB/N1%201AA": 404}.get(self.path, 500))
+            bodies = {"/GB/N1%209GU": b"", "/GB/N1%203AA": b'{"result": false}', "/GB/N1%204AA": b'{"result": true}'}
+            self.send_response(200 if self.path in bodies else 404 if self.path == "/GB/N1%201AA" else 500)
             self.end_headers()
+            self.wfile.write(bodies.get(self.path, b""))
 
         def log_message(self, *_: Any) -> None: ...
 
@@ -282,8 +284,10 @@ def test_a_service_may_check_postal_codes(monkeypatch: pytest.MonkeyPatch) -> No
         monkeypatch.setenv(CHECK_URL, f"http://127.0.0.1:{service.server_port}/{{country}}/{{code}}")
         try:
             Contact(**drill.CONTACT)
-            with pytest.raises(ValidationError, match="there is no postal code N1 1AA in GB"):
-                Contact(**drill.CONTACT | {"postal_code": "N1 1AA"})
+            Contact(**drill.CONTACT | {"postal_code": "N1 4AA"})
+            for code in ("N1 1AA", "N1 3AA"):
+                with pytest.raises(ValidationError, match=f"there is no postal code {code} in GB"):
+                    Contact(**drill.CONTACT | {"postal_code": code})
             with pytest.raises(ValidationError, match="try again later"):
                 Contact(**drill.CONTACT | {"postal_code": "N1 2AA"})
         finally:

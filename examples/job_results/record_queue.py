@@ -1,8 +1,9 @@
 """A queue whose entries are stored as records in a table.
 
 The table holds the records, and a Penstock queue holds their ids in order of arrival. Every transaction changes the
-table and the queue together, so they always agree. The table has two kinds of rows:
+table and the queue together, so they always agree. The table has three kinds of rows:
 
+    created                 an empty row, whose version says when the queue was created
     waiting/ID              a record that has not been pulled yet
     pulled/USER/REQUEST     the record that this request received, which is kept for an hour
 """
@@ -17,7 +18,7 @@ from shared.errors import in_words
 
 import penstock
 
-WAITING = "waiting/"
+WAITING, CREATED = "waiting/", "created"
 KEPT = "1h"  # A pull can be repeated with the same request id for this long.
 LEASE = "5s"  # If a service dies during a pull, the entry returns to the queue after this time.
 LISTED_MAX = 1000
@@ -40,6 +41,7 @@ class RecordQueue:
         self._client.create_queue(self._ids, exist_ok=True, max_messages=limit, max_failures=None)
         with in_words(AlreadyExists=f"there is a queue {self._name} already"):
             self._client.create_table(self._table)
+        self._client.table(self._table).put(CREATED, None)
 
     def delete(self) -> None:
         """Delete the queue and its records. This is safe to retry if it was interrupted."""
@@ -60,15 +62,23 @@ class RecordQueue:
         """Add a record to the queue.
 
         Repeating a `request` has no effect. The same `request` with another `id`, or for another queue, counts as a
-        different request.
+        different request. A queue that was deleted and created again is another queue.
         """
         words = {"NotFound": self._missing, "QueueFull": f"queue {self._name} is full: wait until somebody has pulled"}
         words["Conflict"] = f"{id!r} is in queue {self._name} already: each job needs an id of its own"
         asked = "/".join((self._table, id, self._asked(request)))
         once = sha256(asked.encode()).hexdigest()  # Hashing keeps the id short, however long the names are.
-        with in_words(**words), self._client.transaction(once=once) as t:
+        with in_words(**words):
+            first = self._store(id, record, once)
+            created = self._client.table(self._table).get(CREATED) if first.repeated else None
+            if created is not None and created.version > (first.version or 0):
+                self._store(id, record, f"{once}/{created.version}")
+
+    def _store(self, id: str, record: Any, once: str) -> penstock.Transaction:
+        with self._client.transaction(once=once) as t:
             t.put(self._table, WAITING + id, record, version=0)
             t.send(self._ids, id.encode())
+        return t
 
     def pull(self, request: str) -> Any:
         """Remove and return the oldest record. Repeating a `request` within an hour returns the same record again.

@@ -210,6 +210,20 @@ def test_a_service_without_masterdata_keeps_the_records_itself(local: Local, cal
     callers["ada"]("DELETE", "/jobs/risk")
 
 
+@pytest.mark.parametrize("is_upgraded", [False, True])
+def test_a_request_counts_once_for_each_queue_of_a_name(
+    local: Local, callers: dict[str, Caller], is_upgraded: bool
+) -> None:
+    for is_first in (True, False):
+        callers["ada"]("POST", "/jobs", {"queue": "again"}, 201)
+        if is_first and is_upgraded:
+            local.admin.table("jobs.again").delete("created")  # Earlier releases did not write this row.
+        for expected in (JOB, None):
+            callers["max"]("PUT", f"/jobs/again?request=same-{is_upgraded}", JOB)
+            assert callers["max"]("GET", "/jobs/again")["job"] == expected
+        callers["ada"]("DELETE", "/jobs/again")
+
+
 def test_queues_are_deleted_with_their_records(local: Local, callers: dict[str, Caller]) -> None:
     ada = callers["ada"]
     ada("POST", "/jobs", {"queue": "short"}, 201)

@@ -13,7 +13,7 @@ class Registered(Client):
     """A client that registers for `topics`, which is a list of names or a single name.
 
     `topic_id_map` maps each topic to the client's id for that topic. Pass the `topic_id_map` of an earlier client to
-    continue where that client stopped.
+    continue where that client stopped. Only topics that have no id there are registered.
     """
 
     no_id: ClassVar[type[LogQueueError]]  # The exception to raise for a topic that the client has not registered for.
@@ -28,7 +28,8 @@ class Registered(Client):
         self.topic_id_map = dict(topic_id_map or {})
         try:
             for topic in [topics] if isinstance(topics, str) else topics or ():
-                self.register(topic)
+                if topic not in self.topic_id_map:
+                    self.register(topic)
         except BaseException:
             self.stop()
             raise

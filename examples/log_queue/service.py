@@ -7,7 +7,7 @@ from typing import Annotated, Any
 
 from fastapi import FastAPI, Query
 from fastapi.responses import JSONResponse
-from pydantic import BaseModel, Field
+from pydantic import AliasChoices, BaseModel, Field
 from shared.web import answer, new_service
 
 from .client import Client
@@ -17,7 +17,7 @@ STATUS: dict[type[LogQueueError], int] = {Invalid: 400, Mismatch: 409, NoBroker:
 
 
 class Topic(BaseModel):
-    topic: Annotated[str, Field(min_length=1)]
+    topic: Annotated[str, Field(min_length=1, validation_alias=AliasChoices("topic", "topic_name"))]
 
 
 class Produced(Topic):

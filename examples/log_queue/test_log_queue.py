@@ -315,13 +315,14 @@ def test_get_next_takes_turns_over_all_topics(producer: Producer, consumer: Cons
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("names_topics", [False, True])
 def test_another_process_goes_on_under_the_same_id(
-    producer: Producer, consumer: Consumer, broker: str, topic: str
+    producer: Producer, consumer: Consumer, broker: str, topic: str, names_topics: bool
 ) -> None:
     producer.send(topic, "one")
     producer.send(topic, "two")
     assert consumer.dequeue(topic) == "one"
     consumer.stop()
-    successor = Consumer(broker, topic_id_map=consumer.topic_id_map)
+    successor = Consumer(broker, [topic] if names_topics else None, topic_id_map=consumer.topic_id_map)
     assert successor.dequeue(topic) == "two"
     successor.stop()

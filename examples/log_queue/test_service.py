@@ -53,6 +53,12 @@ def test_topics(web: Web) -> None:
     assert "new" in web.get("/topics")[1]["topics"]
 
 
+def test_topic_name_is_another_word_for_topic(web: Web) -> None:
+    assert web.post("/topics", topic_name="alias")[0] == 200
+    reader = web.post("/consumer/register", topic_name="alias")[1]["consumer_id"]
+    assert web.get("/size", topic_name="alias", consumer_id=reader) == (200, {"status": "success", "size": 0})
+
+
 def test_messages(web: Web) -> None:
     producer = web.post("/producer/register", topic="prices")[1]["producer_id"]  # creates the topic
     readers = [web.post("/consumer/register", topic="prices")[1]["consumer_id"] for _ in range(2)]

@@ -57,7 +57,7 @@ def test_a_service_has_the_rights_of_its_caller(local: Local, web: TestClient) -
     assert web.post("/letters").status_code == 401
     assert web.post("/login", json={"user": "ana", "password": "wrong password"}).status_code == 401
     tokens = {
-        name: web.post("/login", json={"user": name, "password": f"password of {name}"}).json()["token"]
+        name: web.post("/login", json={"username": name, "password": f"password of {name}"}).json()["token"]
         for name in ("ana", "bob")
     }
     headers = {name: {"Authorization": f"Bearer {token}"} for name, token in tokens.items()}

@@ -26,7 +26,7 @@ from fastapi import Depends, FastAPI, Request
 from fastapi.exceptions import RequestValidationError
 from fastapi.responses import FileResponse, JSONResponse
 from fastapi.security import HTTPAuthorizationCredentials, HTTPBasic, HTTPBasicCredentials, HTTPBearer
-from pydantic import BaseModel
+from pydantic import AliasChoices, BaseModel, Field
 from starlette.exceptions import HTTPException
 from starlette.routing import Match
 
@@ -112,7 +112,7 @@ class Line(JSONResponse):
 
 
 class Login(BaseModel):
-    user: str
+    user: Annotated[str, Field(validation_alias=AliasChoices("user", "username"))]
     password: str
 
 
