@@ -24,7 +24,9 @@ BROKERS = {
     "redis": "redis_streams.RedisStreams",
     "beanstalkd": "beanstalkd.Beanstalkd",
     "rabbitmq": "rabbitmq.RabbitMq",
+    "rabbitmq-replicated": "rabbitmq.ReplicatedRabbitMq",
     "nats": "nats_jetstream.NatsJetStream",
+    "nats-replicated": "nats_jetstream.ReplicatedNats",
     "nats-default": "nats_jetstream.NatsDefault",
 }
 HEAD = """\

@@ -69,8 +69,8 @@ class Broker(ABC):
     def commands(self, folder: Path) -> Sequence[Sequence[str]]:
         """Return the commands that start the broker, in order. The last command listens on `port`."""
 
-    def environment(self, folder: Path) -> Mapping[str, str]:
-        """Return additional environment variables for the commands."""
+    def environment(self, folder: Path, number: int) -> Mapping[str, str]:
+        """Return additional environment variables for the command with this number, counted from 0."""
         return {}
 
     @abstractmethod
@@ -87,12 +87,11 @@ class Broker(ABC):
         with tempfile.TemporaryDirectory(prefix="penstock-brokers-") as name, ExitStack() as closing:
             folder = Path(name)
             log = closing.enter_context((folder / "log").open("wb"))
-            environment = {**os.environ, **self.environment(folder)}
-            for command in self.commands(folder):
+            for number, command in enumerate(self.commands(folder)):
                 process = subprocess.Popen(
                     [program_path(command[0]) or command[0], *command[1:]],
                     cwd=folder,
-                    env=environment,
+                    env={**os.environ, **self.environment(folder, number)},
                     stdin=subprocess.DEVNULL,
                     stdout=log,
                     stderr=log,

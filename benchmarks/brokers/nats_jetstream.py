@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator, Sequence
+from contextlib import closing
 from pathlib import Path
 
 import nats
 from nats.aio.msg import Msg
 from nats.js.api import ConsumerConfig, RetentionPolicy, StorageType
 
-from .broker import WINDOW, Broker, Client
+from .broker import WINDOW, Broker, Client, free_port
 
 
 class NatsJetStream(Broker):
@@ -18,27 +19,36 @@ class NatsJetStream(Broker):
     program = "nats-server"
     durability = "on disk (fsync)"
     sync_interval = "always"
+    nodes = 1
 
     def commands(self, folder: Path) -> Sequence[Sequence[str]]:
-        config = folder / "nats.conf"
-        config.write_text(
-            f'listen: "127.0.0.1:{self.port}"\n'
-            f'jetstream {{ store_dir: "{folder}", sync_interval: {self.sync_interval} }}\n'
-        )
-        return [["nats-server", "--config", str(config)]]
+        self._ports = [self.port, *(free_port() for _ in range(self.nodes - 1))]
+        inner = [f"127.0.0.1:{free_port()}" for _ in self._ports]
+        routes = ", ".join(f'"nats://{each}"' for each in inner)
+        for node, port in enumerate(self._ports):
+            cluster = f'cluster {{ name: c, listen: "{inner[node]}", routes: [{routes}] }}\n' if self.nodes > 1 else ""
+            (folder / f"{node}.conf").write_text(
+                f'server_name: n{node}\nlisten: "127.0.0.1:{port}"\n{cluster}'
+                f'jetstream {{ store_dir: "{folder}/{node}", sync_interval: {self.sync_interval} }}\n'
+            )
+        return [["nats-server", "--config", str(folder / f"{node}.conf")] for node in range(self.nodes)]
 
     def create_queue(self) -> None:
-        client = NatsClient(self.port)
-        client.run(
-            client.stream.add_stream(
-                name="work", subjects=["work"], retention=RetentionPolicy.WORK_QUEUE, storage=StorageType.FILE
-            )
-        )
-        client.run(client.stream.add_consumer("work", ConsumerConfig(durable_name="workers", max_ack_pending=10_000)))
-        client.close()
+        how = {"retention": RetentionPolicy.WORK_QUEUE, "storage": StorageType.FILE, "num_replicas": self.nodes}
+        with closing(NatsClient(self.port)) as client:
+            info = client.run(client.stream.add_stream(name="work", subjects=["work"], **how))
+            workers = ConsumerConfig(durable_name="workers", max_ack_pending=10_000)
+            client.run(client.stream.add_consumer("work", workers))
+        self._leader = int(info.cluster.leader[1:]) if self.nodes > 1 else 0
 
     def connect(self) -> Client:
-        return NatsClient(self.port)
+        return NatsClient(self._ports[self._leader])
+
+
+class ReplicatedNats(NatsJetStream):
+    name = "NATS JetStream, `sync_interval: always`, three nodes on this machine"
+    durability = "on the disks of two nodes (fsync)"
+    nodes = 3
 
 
 class NatsDefault(NatsJetStream):

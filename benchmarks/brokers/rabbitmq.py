@@ -1,7 +1,8 @@
-"""The adapter for RabbitMQ. It uses a quorum queue on a single node."""
+"""The adapter for RabbitMQ. It uses a quorum queue on one node or on three nodes."""
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
 from pathlib import Path
@@ -21,31 +22,50 @@ class RabbitMq(Broker):
     # The server reports its version later. Asking `rabbitmqctl` would leave an epmd that listens on all interfaces.
     version = "unknown"
     durability = "on disk (fsync)"
+    nodes = 1
 
     def __init__(self) -> None:
         super().__init__()
-        self._epmd_port, self._erlang_port = free_port(), free_port()  # Erlang uses these ports to find its nodes.
+        self._ports = [self.port, *(free_port() for _ in range(self.nodes - 1))]
+        # Erlang uses these ports to find its nodes.
+        self._epmd_port, self._erlang_ports = free_port(), [free_port() for _ in self._ports]
+        self._names = [f"penstock-brokers-{port}@localhost" for port in self._ports]
 
     def commands(self, folder: Path) -> Sequence[Sequence[str]]:
         erl = Path(program_path("erl") or "/usr/bin/erl").resolve()
         epmd = next(erl.parents[1].glob("erts-*/bin/epmd"), "epmd")  # Conda does not put epmd on the PATH.
-        return [[str(epmd), "-address", "127.0.0.1", "-port", str(self._epmd_port)], ["rabbitmq-server"]]
-
-    def environment(self, folder: Path) -> Mapping[str, str]:
         (folder / "plugins").write_text("[].")
+        (folder / ".erlang.cookie").write_text(secrets.token_hex())  # Nodes that start together would each write one.
+        (folder / ".erlang.cookie").chmod(0o400)
+        members = [f"cluster_formation.classic_config.nodes.{at} = {name}\n" for at, name in enumerate(self._names, 1)]
+        (folder / "rabbitmq.conf").write_text("".join(members))
+        return [
+            [str(epmd), "-address", "127.0.0.1", "-port", str(self._epmd_port)],
+            *[["rabbitmq-server"]] * self.nodes,
+        ]
+
+    def environment(self, folder: Path, number: int) -> Mapping[str, str]:
+        node = max(0, number - 1)
         return {
             "HOME": str(folder), "ERL_EPMD_PORT": str(self._epmd_port), "ERL_EPMD_ADDRESS": "127.0.0.1",
-            "RABBITMQ_NODENAME": f"penstock-brokers-{self.port}@localhost", "RABBITMQ_NODE_IP_ADDRESS": "127.0.0.1",
-            "RABBITMQ_NODE_PORT": str(self.port), "RABBITMQ_DIST_PORT": str(self._erlang_port),
+            "RABBITMQ_NODENAME": self._names[node], "RABBITMQ_NODE_IP_ADDRESS": "127.0.0.1",
+            "RABBITMQ_NODE_PORT": str(self._ports[node]), "RABBITMQ_DIST_PORT": str(self._erlang_ports[node]),
+            "RABBITMQ_CONFIG_FILE": str(folder / "rabbitmq"),
             "RABBITMQ_MNESIA_BASE": str(folder), "RABBITMQ_LOG_BASE": str(folder),
             "RABBITMQ_ENABLED_PLUGINS_FILE": str(folder / "plugins"), "RABBITMQ_CONF_ENV_FILE": "/dev/null",
             "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": "-kernel inet_dist_use_interface {127,0,0,1}",
         }  # fmt: skip
 
     def create_queue(self) -> None:
+        arguments = {"x-queue-type": "quorum", "x-quorum-initial-group-size": self.nodes}
+        for port in self._ports:  # A node accepts clients once it has joined, and the queue spans only those nodes.
+            pika.BlockingConnection(pika.ConnectionParameters("127.0.0.1", port)).close()
         with pika.BlockingConnection(self.parameters) as connection:
-            connection.channel().queue_declare("work", durable=True, arguments={"x-queue-type": "quorum"})
-            self.version = connection._impl.server_properties["version"]
+            connection.channel().queue_declare("work", durable=True, arguments=arguments)
+        for port in self._ports:  # This fails if the nodes have not formed one cluster.
+            with pika.BlockingConnection(pika.ConnectionParameters("127.0.0.1", port)) as connection:
+                connection.channel().queue_declare("work", passive=True)
+                self.version = connection._impl.server_properties["version"]
 
     @property
     def parameters(self) -> pika.ConnectionParameters:
@@ -53,6 +73,14 @@ class RabbitMq(Broker):
 
     def connect(self) -> Client:
         return RabbitClient(self.parameters)
+
+
+class ReplicatedRabbitMq(RabbitMq):
+    """Three nodes. The clients connect to the node that has declared the queue, which is its leader."""
+
+    name = "RabbitMQ, three nodes on this machine"
+    durability = "on the disks of two nodes (fsync)"
+    nodes = 3
 
 
 class RabbitClient(Client):
