@@ -46,7 +46,7 @@ COMMANDS = {
 }
 PYTHON = {
     "square.options(countdown=5).submit(client, 3)": "use delay instead",
-    "penstock.task(name="embed", batch_size=32)(lambda jobs: jobs)": "use batch instead",
+    "penstock.task(name='embed', batch_size=32)(lambda jobs: jobs)": "use batch instead",
     "square.map([1, 2, 3])": "write square.submit_many(",
     "square.delay(3)": "write square.enqueue(",
     "square.submit(client, y=3)": "it is square(x: float)",
