@@ -132,6 +132,7 @@ class NextLease:
         # How often each queue may be passed over before it counts as empty.
         self._chances = Counter(dict.fromkeys(queues, CHANCES))
         self.untried = {*queues}  # These queues have neither delivered jobs nor been found empty.
+        self._last: str | None = None  # The queue of the latest lease.
 
     def ended(self, queue: str, seconds_each: float) -> None:
         """Update the average run time of a queue's jobs."""
@@ -140,7 +141,7 @@ class NextLease:
     def note_lease(self, queue: str, order: Sequence[str], has_more: bool) -> None:
         """Note that a request for the queues in `order` has brought jobs of `queue`."""
         self._chances.subtract(takewhile(queue.__ne__, order))
-        self._chances[queue] = CHANCES if has_more else 0
+        self._chances[queue], self._last = CHANCES if has_more else 0, queue
         if self.untried:
             self.untried = {each for each in self.untried if each != queue and self._chances[each] > 0}
 
@@ -149,8 +150,11 @@ class NextLease:
         self._chances[queue] = CHANCES
 
     def find_queue(self, order: Sequence[str]) -> str | None:
-        """Return the first of these queues that is known to have jobs, or None."""
-        return next((queue for queue in order if self._chances[queue] > 0), None)
+        """Return the first of these queues that is known to have jobs, or else the queue of the latest lease.
+
+        A waiting request would get the jobs that the pool returns to that queue.
+        """
+        return next((queue for queue in order if self._chances[queue] > 0), self._last)
 
     def count_ahead(self, queue: str, held: Mapping[str, int], ranks: int) -> tuple[int, int]:
         """Return how many jobs of `queue` the pool may lease in advance: now, and if it held no jobs.
