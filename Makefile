@@ -143,7 +143,7 @@ sim: $(READY) ## Simulate nodes and clients under faults, for SEEDS seeds from F
 # Without FIRST_SEED, each run plays new seeds. A failure prints a command that repeats it. AGAINST=REVISION compares the
 # outcomes with those of an earlier release instead.
 laws: SEEDS = $(if $(AGAINST),50,200)
-laws: SUBJECT = services jobs $(if $(AGAINST),,pools)
+laws: SUBJECT = services jobs $(if $(AGAINST),,pools pipelines schedules)
 laws: $(READY) ## Check the laws of each SUBJECT with generated programs, for SEEDS seeds from FIRST_SEED on: [AGAINST=c0f52c3c].
 	status=0; for subject in $(SUBJECT); do \
 		PYTHONPATH=tests $(BIN)/python -P -m laws.command --subject $$subject --seeds $(SEEDS) \

@@ -22,8 +22,12 @@ from pathlib import Path
 
 from .jobs import plan as job_plan
 from .jobs import run as job_run
+from .pipelines import plan as pipeline_plan
+from .pipelines import run as pipeline_run
 from .pools import run as pool_run
 from .releases import release, rounds
+from .schedules import plan as schedule_plan
+from .schedules import run as schedule_run
 from .services import plan as service_plan
 from .services import run as service_run
 from .stage import HERE, Setup, Stage
@@ -45,6 +49,12 @@ def play_values(plan, directory: Path, options: argparse.Namespace) -> dict[str,
         return value_run.play(plan, stage)
 
 
+def play_real_pipeline(plan, directory: Path, options: argparse.Namespace) -> dict[str, list[str]]:
+    setup = Setup(options.broker_python, options.pool_python, bug=options.bug, interrupted=interrupted)
+    with Stage(directory, setup) as stage:
+        return pipeline_run.play_real(plan, stage)
+
+
 def play_pools(plan, directory: Path, options: argparse.Namespace) -> dict[str, list[str]]:
     return pool_run.play(plan, options.bug, directory / "calls.log" if options.keep else None)
 
@@ -60,6 +70,9 @@ def play_service(plan, directory: Path, options: argparse.Namespace) -> dict[str
 # A subject has a function that draws a plan, and one that plays it and returns the violations by law.
 SUBJECTS = {
     "jobs": (job_plan.draw_real, play_jobs),
+    "pipelines": (pipeline_plan.draw, lambda plan, directory, _: pipeline_run.play(plan, directory)),
+    "real_pipelines": (pipeline_plan.draw_real, play_real_pipeline),
+    "schedules": (schedule_plan.draw, lambda plan, *_: schedule_run.play(plan)),
     "pools": (job_plan.draw_simulated, play_pools),
     "services": (service_plan.draw, play_service),
     "values": (value_plan.draw, play_values),
@@ -68,13 +81,14 @@ SUBJECTS = {
 
 def prepare_process() -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # The parent handles Ctrl-C.
+    logging.disable(logging.ERROR)  # The jobs that are meant to fail would be reported.
     gc.freeze()  # Each simulation ends with a collection, which need not visit the imported modules.
 
 
 def make_executor(options: argparse.Namespace) -> Executor:
     """Return threads that wait for real programs, and processes for simulations, which patch their interpreter."""
     cores = os.cpu_count() or 1
-    if options.subject in ("jobs", "values"):
+    if options.subject in ("jobs", "values", "real_pipelines"):
         return ThreadPoolExecutor(options.parallel or (2 * cores if options.subject == "jobs" else cores))
     return ProcessPoolExecutor(options.parallel or cores, get_context("spawn"), prepare_process)
 
@@ -180,6 +194,7 @@ def main() -> int:
     options = parser.parse_args()
     of_real = ["patience", "broker_python", "pool_python"]
     unused = {"jobs": ["reduce"], "pools": ["reduce", "against", *of_real], "services": of_real}
+    unused |= dict.fromkeys(("pipelines", "schedules"), ("reduce", "against", "bug", *of_real))
     for name in unused.get(options.subject, ["reduce", "against", "patience"]):
         if getattr(options, name) != parser.get_default(name):
             parser.error(f"--{name.replace('_', '-')} does not apply to {options.subject}")

@@ -1,0 +1,82 @@
+"""The laws. Each takes a `Run` whose jobs have all ended, and yields its violations."""
+
+from collections import Counter
+
+from .plan import SHAPES, flatten
+from .tasks import QUEUES, compute
+
+
+def compute_plainly(plan, directory, link=None) -> dict[str, str]:
+    """Return the result of each job, as plain Python computes it. `link` replaces the link of each stage."""
+    stages, results = [], {}
+    for step in plan.graph:
+        for number, name in enumerate(step.names):
+            parts = plan.take(step, number, stages)
+            given = {"arguments": SHAPES[step.shape](parts), "reads": flatten(parts)}.get(link or step.link)
+            results[name] = compute(directory, name, given, step.result_bytes)
+        stages.append([results[name] for name in step.names])
+    return results
+
+
+def values(run):
+    """A result is what plain Python computes."""
+    for name, right in compute_plainly(run.plan, run.directory).items():
+        if run.outcomes[name].status == "done" and run.outcomes[name].value != right:
+            yield f"{name} has a wrong result"
+
+
+def causes(run):
+    """A job is done unless it is broken, the event has hit it, or a parent has failed. Then it is not called."""
+    for name, outcome in run.outcomes.items():
+        step, lacks_parent = run.steps[name], not run.done.issuperset(run.parents[name])
+        is_dead = name in run.broken or (lacks_parent and step.link != "after")
+        right = "cancelled" if lacks_parent and step.option != "release" else "dead" if is_dead else "done"
+        if (outcome.status != right and name not in run.hit) or (right == "cancelled" and name in run.calls):
+            yield f"{name} is {outcome.status}, not {right}: {outcome.reason}"
+
+
+def order(run):
+    """A job is first called after its parents."""
+    for name in run.steps.keys() & run.calls:
+        earlier = run.calls[: run.calls.index(name)]
+        if run.steps[name].option != "release" and not {*earlier}.issuperset(run.parents[name]):
+            yield f"{name} ran before a parent"
+
+
+def due(run):
+    """A job is not leased before it is due. But the retry of a job that was cancelled by hand means "run now"."""
+    for name in run.steps.keys() & run.calls:
+        if run.steps[name].option == "due" and not (run.plan.event == "cancel" and name in run.hit):
+            leased_ms = run.find_latest(name).describe().leased_ms
+            if leased_ms and leased_ms < run.due_s * 1000 - 50:
+                yield f"{name} ran before it was due"
+
+
+def keys(run):
+    """A job with a key starts after all calls of the key's previous job."""
+    names = [name for name, step in run.steps.items() if step.kind == "keyed"]
+    if (calls := [name for name in run.calls if name in names]) != sorted(calls, key=names.index):
+        yield f"the jobs of one key ran as {calls}"
+
+
+def bounded(run):
+    """A good job is called once. A kill or a retry by hand adds a call, and a failing batch adds a search."""
+    for name, count in Counter(run.calls).items():
+        step = run.steps.get(name)
+        if step is None or name in run.ever_dead or (run.broken and "batch" in step.kind):
+            continue
+        if count > 1 + (name in run.hit) + (run.plan.event in ("kill", "stop", "broker")):
+            yield f"{name} was called {count} times"
+
+
+def repaired(run):
+    """After the fix and a retry, the whole graph is done, unless some of its jobs are no longer stored."""
+    for name in () if run.plan.event in ("purge", "expire") else run.steps.keys() - run.done:
+        yield f"{name} stays {run.outcomes[name].status}: {run.refusal or run.outcomes[name].reason}"
+
+
+def clean(run):
+    """Without dead letters, and after `forget` or `result_ttl`, no job is stored."""
+    for queue in QUEUES:
+        if counts := +Counter(run.client.count_jobs(queue)):
+            yield f"{queue} keeps {dict(counts)}"

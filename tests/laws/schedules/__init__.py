@@ -1,0 +1,4 @@
+"""The law for schedules: their jobs have the due times of a model that walks through the minutes, as the manual says.
+
+`plan.py` draws a schedule and a few days of its life, and `run.py` plays them on the test broker.
+"""
