@@ -1002,7 +1002,7 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
             NotFound: The queue does not exist.
             QueueFull: The queue has reached a limit.
         """
-        return self._run(once_each(once, self._retry_dead(queue, limit, fresh)))
+        return self._run(self._retry_dead(queue, limit, fresh, once))
 
     def as_completed(self, jobs: Iterable[Job], timeout: Duration | None = None) -> Completed:
         """Return an iterator that yields each job as soon as it has finished.

@@ -445,6 +445,8 @@ OPERATIONS = {
     "job_retry_dead": _counted(
         may(MANAGE), queue=NAME, limit=_limit(limits.RETRY_MAX), fresh=Optional(FLAG, False)
     ),
+    "job_retry_plan": _uncounted(JOB_OWNER, queue=NAME, offset=POSITION, count=_limit(limits.RETRY_MAX, 1)),
+    "job_retry_dead_plan": _uncounted(may(MANAGE), queue=NAME, limit=_limit(limits.RETRY_MAX)),
     "move": _counted(may(MANAGE), queue=NAME, target=QueueName(PUSH), limit=_limit(limits.MOVE_MAX)),
     "call": _counted(
         may(PUSH), queue=NAME, count=_limit(1, 1), **MESSAGE, jobs=Optional(FLAG), wait_ms=WAIT_MS,

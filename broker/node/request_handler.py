@@ -39,7 +39,8 @@ from ..requests.payload_reader import PayloadReader, ReadResult
 from ..requests.permissions import only_of
 from ..requests.proposals import BULK_WORK, DIRECT, PROPOSALS, Args, Bounds, MakeProposal, Proposal
 from ..requests.references import NOTHING, PARENT_READS, check_read_of_task, mark_deleted, take_incarnations
-from ..requests.reruns import rerun
+from ..requests.reruns import note_older_parent, rerun
+from ..requests.retry_plans import plan_retry
 from ..requests.schedule_runner import ScheduleRunner
 from ..state.access import AccessTable, Caller
 from ..state.once import find_first_ms, known_answer
@@ -105,6 +106,7 @@ class RequestHandler:
         self._reads: dict[str, reads.Read] = {
             **reads.READS, "describe": self._describe, "overview": self._overview, "pools": self._pools,
             "rates": self._rates, "destinations": lambda *_: ReadResult({"names": [*context.around.destinations]}),
+            "job_retry_plan": plan_retry, "job_retry_dead_plan": plan_retry,
             "notices": lambda state, args, now_ms, _, caller: ReadResult(
                 notices.listed(state, args["after"], now_ms, caller, context.around.destinations)
             ),
@@ -296,6 +298,7 @@ class RequestHandler:
             context.counters.appended += 1
         elif type(command) is cmd.Rerun:
             context.counters.appended += command.append[1]
+            answer = note_older_parent(context.state, command, answer)
         elif type(command) is cmd.Ack or type(command) is cmd.Complete:
             context.counters.acked += sum([count for _, count in command.ranges])
         elif request.op in STORING:

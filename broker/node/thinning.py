@@ -17,11 +17,12 @@ from collections.abc import Iterable, Iterator
 from heapq import heappop, heappush
 from typing import Final
 
-from ...peers.entry import CorruptEntry, Entry, encode_thinned, payload_of, payload_start
+from ...peers.entry import CorruptEntry, Entry, decode, encode_thinned, payload_of, payload_start
 from ...protocol.version import LONG_LIFE_PROTOCOL
 from ..queues.extents import EXTENTS
 from ..queues.outcomes import STEPS
 from ..queues.ranges import RangeSet
+from ..requests.due_times import list_due_bodies
 from ..requests.payload import Bounds, body_count, bounds_of, thin_payload
 from ..rows.row_store import END, NEVER_MS
 from .checkpoint import Checkpoint, unpack_consensus
@@ -241,6 +242,8 @@ class Thinning:
         except CorruptEntry:  # A new checksum would hide the damage from the reader that has to report it (rule 24).
             return len(raw)
         if _is_sparse(bounds := bounds or bounds_of(payload), needed):
+            if list_due_bodies(self._context.state, decode(index, raw)):  # A retry needs the entry's command.
+                return len(raw)
             thinned = encode_thinned(index, raw, thin_payload(payload, bounds, needed), self.applied)
             if len(raw) - len(thinned) < GAIN_BYTES:  # The size was in headers that later results depend on.
                 return len(raw)

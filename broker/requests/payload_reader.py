@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple
 from msgpack import packb
 
 from ...common.errors import NotFound
+from ...peers.entry import Entry
 from ...peers.raft.core import Raft
 from ...protocol.headers import PARENT_QUEUES, TENANT
 from ...protocol.incarnations import INCARNATIONS
@@ -49,6 +50,7 @@ class PayloadReader:
         self.max_message, self.read_file = max_message, read_file
         self._bounds: dict[int, Bounds] = {}
         self._weight = 0
+        self._entry: Entry | None = None
         # Cached payloads by log index, newest last. A batch's messages may be requested one at a time.
         self._kept: dict[int, bytes] = {}
         self._kept_bytes = 0
@@ -77,6 +79,14 @@ class PayloadReader:
             while self._kept_bytes > KEPT_BYTES:
                 self._kept_bytes -= len(self._kept.pop(next(iter(self._kept))))
         return payload
+
+    def read_entry(self, index: int) -> Entry:
+        """Return a log entry without its payload. The latest one is cached."""
+        if self._entry is None or self._entry.index != index:
+            (entry,) = self._raft.log.entries(index, 0)
+            self.state.work += 1 + len(entry.payload) // BYTES_OF_WORK
+            self._entry = entry._replace(payload=b"")
+        return self._entry
 
     def expire(self, now_ms: int) -> None:
         """Drop the large payloads that are no longer being read."""

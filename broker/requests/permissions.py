@@ -212,7 +212,7 @@ OWN: Mapping[str, Callable[[State, int, Args], bool]] = {
         ("job_ranges", "job_result", "job_info", "job_explain", "job_cancel", "job_retry", "job_forget"), _are_own_jobs
     ),
     **dict.fromkeys(("job_courses", "job_parts", "job_codes", "job_runs", "job_rerun", "job_notify"), _are_own_jobs),
-    "value_read": _are_own_jobs,
+    **dict.fromkeys(("job_retry_plan", "value_read"), _are_own_jobs),
     "job_saved": lambda state, user, args: owns_saved(state.queues.get(args["queue"]), user, args["offset"]),
     **dict.fromkeys(("group_seek", "group_retry", "group_delete"), _is_own_group),
 }

@@ -11,17 +11,18 @@ from ...common.errors import InvalidArgument, NotFound
 from ...peers import commands as cmd
 from ...protocol.headers import AFTER, NEEDS, TIME_LIMIT, client_header
 from ...protocol.job_needs import Needs
-from ...protocol.job_status import JobStatus
-from ...protocol.limits import PARENTS_MAX
+from ...protocol.job_status import PARENT_FAILED, JobStatus
 from ...protocol.version import TASKS_PROTOCOL
 from ...protocol.wire import pack_payload
 from ..commands.rerun import check_rerun
-from ..queues.message_ranges import shared_properties
+from ..queues.message_ranges import Outcome, shared_properties
 from ..queues.queue import Queue
 from ..state.job_status import job_queue
+from ..state.sessions import Answer
 from ..state.state import State
+from .due_times import list_due_bodies
 from .kept_messages import Message, kept_messages, stored_messages
-from .message_properties import Range
+from .latest_parents import find_retried, list_latest_parents
 from .payload_reader import PayloadReader
 from .proposals import Args, Bounds, Proposal, append, check_protocol
 
@@ -62,7 +63,7 @@ def rerun(args: Args, bounds: Bounds, payloads: PayloadReader) -> Proposal:
                 f"job {queue.name}/{first} cannot run again, because the queue {name} of its parents was deleted",
                 "submit the jobs again",
             )
-        asked["after"] = parents = _latest_parents(state, shared[1])
+        asked["after"] = parents = list_latest_parents(state, shared[1])
         headers = [{**(header or {}), AFTER: [*map(list, parents)]} for header in headers]
     else:
         for name in ("after", "on_failure"):  # A job that has replaced a running job has these without having parents.
@@ -93,7 +94,9 @@ def _messages(state: State, queue: Queue, first: int, count: int, payloads: Payl
         if outcome.first != first or outcome.status not in (JobStatus.DONE, JobStatus.CANCELLED):
             return
         state.work += outcome.count
-        yield from kept_messages(outcome, payloads)
+        due = _find_due_time(state, outcome, payloads)
+        for message in kept_messages(outcome, payloads):
+            yield message._replace(properties=(message.properties or {}) | due) if message and due else message
         first += outcome.count
 
 
@@ -106,21 +109,16 @@ def _changed(header: dict[str, Any], args: Args) -> dict[str, Any]:
     return header
 
 
-def _latest_parents(state: State, parents: Any) -> tuple[Range, ...]:
-    """Replace each parent that was retried in its own queue by its latest retry, keeping the order."""
-    found: list[Range] = []
-    waiting = [(name, first, first + count) for name, first, count in reversed(parents)]
-    while waiting:
-        name, first, end = waiting.pop()
-        start, stop, record = next(state.queue(name).job_records.along(first, end))
-        waiting += [(name, stop, end)] if stop < end else []
-        state.work += 1
-        if record is not None and record.again is not None and record.again[0] in (None, name):
-            waiting.append((name, start + record.again[1], stop + record.again[1]))
-        elif found and (found[-1][0], found[-1][1] + found[-1][2]) == (name, start):
-            found[-1] = name, found[-1][1], found[-1][2] + stop - start
-        elif len(found) < PARENTS_MAX:
-            found.append((name, start, stop - start))
-        else:
-            raise InvalidArgument(f"the job would wait for more than {PARENTS_MAX} ranges of jobs", "submit it again")
-    return tuple(found)
+def note_older_parent(state: State, command: cmd.Rerun, answer: Answer) -> Answer:
+    """Add to the reply a parent that the new jobs take although it was retried, since its retry was cancelled."""
+    older = find_retried(state, (cmd.AppendMessages(*command.append).properties or {}).get("after", ()))
+    return answer if older is None else Answer(answer.status, answer.body | {"older": older})
+
+
+def _find_due_time(state: State, outcome: Outcome, payloads: PayloadReader) -> dict[str, int]:
+    """Return the property that keeps the due time of jobs that a parent's failure has cancelled."""
+    if outcome.message is None or not outcome.reason.startswith(PARENT_FAILED):
+        return {}
+    index, at, _ = outcome.message
+    found = [due_ms for bodies, due_ms in list_due_bodies(state, payloads.read_entry(index)) if at in bodies]
+    return {"due_ms": found[0]} if found else {}

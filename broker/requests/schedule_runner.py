@@ -52,6 +52,9 @@ class ScheduleRunner:
                 raise InvalidArgument(
                     f"{wrong} is for single jobs", "leave it out: the schedule says when its jobs run"
                 )
+        former = self.state.schedules.by_name.get(name)
+        if former is not None and former.timing[:3] == timing[:3] and "first_ms" not in args:
+            timing = timing._replace(first_ms=former.next_ms)  # Otherwise frequent edits would postpone it forever.
         job, raw = append({**args, "count": 1}, payload, bounds)
         assert isinstance(job, cmd.AppendMessages)
         command = cmd.AddSchedule(

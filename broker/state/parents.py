@@ -7,9 +7,11 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from itertools import islice
 from typing import Final
 
+from ...protocol.access import DEAD_SUFFIX
+from ...protocol.headers import FIRST_JOB
 from ...protocol.job_status import PARENT_FAILED, JobStatus
 from ...protocol.queue_options import TOPIC
-from ..queues.message_ranges import Outcome
+from ..queues.message_ranges import Extent, Outcome
 from ..queues.outcomes import BLOCK
 from ..queues.queue import Queue
 from ..queues.ranges import RangeSet
@@ -62,7 +64,7 @@ class Parents:
 
     def _ask_all(self) -> Iterator[None]:
         """Collect the jobs that other jobs depend on, yielding after each queue or batch to allow a pause."""
-        queues, cancelled = self._state.queues, list[tuple[str, Outcome]]()
+        queues, cancelled, followed = self._state.queues, list[tuple[str, Outcome]](), set[Range]()
         for queue_id in queues.ids():
             yield
             if queue_id in queues.idle and not queues.idle[queue_id].may_have_children:
@@ -75,7 +77,9 @@ class Parents:
                     at = ended
                     continue
                 extent = queue.extents.at(at)
-                self._keep((extent.properties or {}).get("after", ()))
+                self._keep(parents := (extent.properties or {}).get("after", ()))
+                if queue.name.endswith(DEAD_SUFFIX):
+                    yield from self._keep_retries([*parents, *_list_first_jobs(extent)], followed)
                 at = extent.end
                 yield
             for outcome in _outcomes(queue, [JobStatus.CANCELLED], 0, queue.next):
@@ -87,6 +91,19 @@ class Parents:
     def _keep(self, parents: Iterable[Range]) -> None:
         for name, first, count in parents:
             self._found[name].include(first, first + count)
+
+    def _keep_retries(self, parents: Iterable[Range], followed: set[Range]) -> Iterator[None]:
+        """Keep these jobs and their retries. A dead job's retry takes their results, or is found through their ids."""
+        waiting = [(name, first, count) for name, first, count in parents]
+        while waiting:
+            name, first, count = jobs = waiting.pop()
+            if jobs not in followed and (queue := self._state.queues.get(name)) is not None:
+                followed.add(jobs)
+                self._keep([jobs])
+                for low, high, record in queue.job_records.along(first, first + count):
+                    if record is not None and record.again is not None and record.again[0] in (None, name):
+                        waiting.append((name, low + record.again[1], high - low))
+                yield
 
     def _keep_stalled(self, cancelled: list[tuple[str, Outcome]]) -> Iterator[None]:
         """Keep the stalled jobs. A job is usually cancelled after its parents, so a second pass seldom finds more."""
@@ -144,6 +161,12 @@ class Parents:
             if any(self._has_letter(self._state, queue, it.first + at, it.dead_offset + at) for at in offsets):
                 return True
         return False
+
+
+def _list_first_jobs(letters: Extent) -> list[Range]:
+    """Return the original jobs of dead letters that have been retried before."""
+    name, _, offset = (letters.extra_headers or {}).get(FIRST_JOB, "").rpartition("/")
+    return [(name, int(offset), letters.count)] if name else []
 
 
 def _outcomes(queue: Queue, statuses: list[str], first: int, end: int) -> Iterator[Outcome]:

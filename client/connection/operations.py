@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Any
 
-from ...common.errors import AlreadyExists, Closed, InvalidArgument, NotFound, PenstockError
+from ...common.errors import AlreadyExists, Closed, InvalidArgument, NotFound
 from ...protocol import wire
 from ...protocol.headers import ONLY_TASK
 from ...protocol.limits import DEMAND_MAX, ITEMS_MAX, RETRY_MAX, STATUSES_MAX
@@ -24,12 +24,11 @@ from .. import types
 from ..session.request import Request
 from ..types.checks import how_many
 from ..types.info import JobInfo, PoolInfo, PoolOffer, Reason, ScheduleInfo
-from ..types.job_ids import Span, array_id, spans_of
+from ..types.job_ids import Span, spans_of
 from .steps import AllOf, Steps
 
 log = logging.getLogger("penstock")
 
-TOLD_MAX = 10  # the most retried jobs whose cancelled children are looked up
 COUNTING_MAX = 200  # the most `describe` requests to send while the broker counts the tenants of a fair queue
 HOSTS_REVISION = 9  # the first protocol revision in which pools report the hosts of their ranks
 
@@ -281,50 +280,25 @@ def find_jobs(queue: str, ids: Sequence[str]) -> Steps[list[int | None]]:
 
 def cancel_jobs(queue: str, spans: Iterable[Span]) -> Steps[int]:
     """Cancel the unfinished jobs in these ranges of offsets, and return how many were cancelled."""
-    return sum([int(body["cancelled"]) for body in (yield from _of_spans("job_cancel", queue, spans))])
+    return sum([int(body["cancelled"]) for body in (yield from apply_to_spans("job_cancel", queue, spans))])
 
 
 def forget_jobs(queue: str, spans: Iterable[Span]) -> Steps[int]:
     """Delete the outcomes of the jobs in these ranges of offsets, and return how many were deleted."""
-    bodies = yield from _of_spans("job_forget", queue, spans)
+    bodies = yield from apply_to_spans("job_forget", queue, spans)
     if held := sum([body.get("held", 0) for body in bodies]):
         log.warning("%d of the results in %s stay until the jobs that need them have finished", held, queue)
     return sum([int(body["forgotten"]) for body in bodies])
 
 
-def retry_args(fresh: bool) -> dict[str, Any]:
-    """Return the `fresh` argument for a retry request. It is omitted when false, because older nodes do not know it."""
-    return {"fresh": True} if fresh else {}
-
-
-def retry_jobs(queue: str, spans: Iterable[Span], fresh: bool = False, tells: bool = True) -> Steps[list[Span]]:
-    """Retry the dead jobs in these ranges of offsets, and return the ranges of offsets of the new jobs."""
-    return (yield from _retried(queue, (yield from _of_spans("job_retry", queue, spans, **retry_args(fresh))), tells))
-
-
-def tell_of_children(queue: str, offsets: Iterable[int]) -> Steps[None]:
-    """Warn if jobs were cancelled because of the first few of these dead jobs, since a retry leaves them cancelled."""
-    requests = [_request("job_info", queue=queue, offset=offset) for offset in islice(offsets, TOLD_MAX)]
-    with contextlib.suppress(PenstockError):  # The retry has succeeded, and the caller must learn that.
-        yield AllOf(requests)
-    found = [(it, child) for it in requests if it.done and not it.error for child in it.body.get("dependents", ())]
-    for request, (name, first, count) in found[:1]:
-        id = array_id(name, [(first, count)])
-        log.warning(
-            "%s%s stay%s cancelled because of %s/%d. To revive the whole pipeline, retry its last job. To revive only "
-            "the next stage, run: penstock job retry %s",
-            id, " and others" * (len(found) > 1), "s" * (len(found) == count == 1), queue, request.args["offset"], id,
-        )  # fmt: skip
-
-
-def _of_spans(op: str, queue: str, spans: Iterable[Span], **args: Any) -> Steps[list[dict[str, Any]]]:
+def apply_to_spans(op: str, queue: str, spans: Iterable[Span], **args: Any) -> Steps[list[dict[str, Any]]]:
     """Apply an operation to all jobs in these ranges of offsets, with concurrent requests, and return the reply bodies.
 
     Jobs that the operation does not apply to are skipped. The broker skips them within a longer range, but returns an
     error for a range of one job, so that error is ignored here.
     """
     bodies: list[dict[str, Any]] = []
-    parts = _parts(spans, RETRY_MAX)
+    parts = cut_spans(spans, RETRY_MAX)
     while some := [_request(op, queue=queue, offset=first, count=count, **args) for first, count in islice(parts, 100)]:
         with contextlib.suppress(InvalidArgument, NotFound):  # each request's error is examined below
             yield AllOf(some)
@@ -334,11 +308,6 @@ def _of_spans(op: str, queue: str, spans: Iterable[Span], **args: Any) -> Steps[
             elif request.args["count"] > 1 or not isinstance(request.error, (InvalidArgument, NotFound)):
                 raise request.error
     return bodies
-
-
-def retry_dead(queue: str, limit: int | None, fresh: bool = False) -> Steps[list[Span]]:
-    bodies = yield from _in_parts("job_retry_dead", "count", limit, queue=queue, **retry_args(fresh))
-    return (yield from _retried(queue, bodies, True))
 
 
 def move(queue: str, target: str, limit: int | None) -> Steps[int]:
@@ -378,14 +347,7 @@ def saved_value(queue: str, offset: int, name: str) -> Steps[bytes | None]:
     return wire.unpack_payload(answer.data)[0][0] if answer.data else None
 
 
-def _retried(queue: str, bodies: Sequence[Mapping[str, Any]], tells: bool) -> Steps[list[Span]]:
-    ranges = [each for body in bodies for each in body["retried"]]
-    if tells and ranges:
-        yield from tell_of_children(queue, (at for old, count, _ in ranges for at in range(old, old + count)))
-    return [(int(new), int(count)) for _, count, new in ranges]
-
-
-def _parts(spans: Iterable[Span], size: int) -> Iterator[Span]:
+def cut_spans(spans: Iterable[Span], size: int) -> Iterator[Span]:
     for first, count in spans:
         for start in range(first, first + count, size):
             yield start, min(size, first + count - start)

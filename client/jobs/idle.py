@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from ...common.errors import InvalidArgument, PenstockError, Timeout
 from ...protocol.headers import COMMAND, pool_option
-from ...protocol.job_status import JobStatus
+from ...protocol.job_status import UNFINISHED, JobStatus
 from ...protocol.limits import RANGES_MAX
 from ..connection.operations import describe_job, explain, search_jobs
 from ..connection.steps import Deadline, Steps, Wait, within
@@ -53,12 +53,30 @@ def with_idle_warning(connection: BaseConnection, queue: str, offset: int, steps
 
 
 def look(queue: str, offset: int, after_s: float = 0) -> Steps[None]:
-    """Warn if no pool takes this job."""
+    """Warn if no pool takes this job. In a task, look until the job ends, because it may need a rank only later."""
+    why = ""
     with suppress(PenstockError):  # ignore errors here, because the caller that waits for the job gets them too
         if after_s:
             yield Wait(lambda: False, after_s)
-        if why := (yield from what_is_wrong(queue, offset)):
-            log.warning("job %s/%d %s", queue, offset, why)
+        while True:
+            if (found := (yield from what_is_wrong(queue, offset))) and not why:
+                log.warning("job %s/%d %s", queue, offset, why := found)
+            if lending.lend_rank is None or not (yield from _find_unfinished([(queue, offset, 1)])):
+                return
+            yield Wait(lambda: False, PATIENCE_S)
+
+
+def _find_unfinished(ranges: Sequence[tuple[str, int, int]]) -> Steps[tuple[str, int] | None]:
+    """Return the queue and the offset of the first of these jobs that has not finished, or None."""
+    for queue, at, count in ranges:
+        end = at + count
+        while at < end:
+            body = (yield Request("job_ranges", {"queue": queue, "offset": at, "count": end - at})).body
+            for first, _, status, *_ in body["ranges"]:
+                if status in UNFINISHED:
+                    return queue, first
+            at = body["next"]
+    return None
 
 
 class Patience:
@@ -90,7 +108,7 @@ class Patience:
         `waits_for` is the offset of an unfinished job, and defaults to the last job.
         """
         if is_idle := self._next.over:
-            self._pause_s *= LOOK_AGAIN
+            self._pause_s *= LOOK_AGAIN if lending.lend_rank is None else 1  # A task may have to lend its rank.
             self._next = Deadline(self._pause_s)
         if self._next_if_busy.over:
             self._busy_pause_s *= LOOK_AGAIN
@@ -153,9 +171,24 @@ def why_not_taken(queue: str, offset: int) -> Steps[str]:
 def what_is_wrong(queue: str, offset: int) -> Steps[str]:
     """Return the words that follow a job's id in a warning, such as "does not run: ...", or "" if nothing is wrong."""
     reasons = yield from explain(queue, offset)
-    lend_rank = lending.lend_rank
-    if lend_rank is not None and {reason.code for reason in reasons} <= FOR_A_RANK and lend_rank(queue):
-        return ""
+    if lending.lend_rank is None:
+        return (yield from _describe_obstacle(queue, offset, reasons))
+    start = ""
+    while any(reason.code == "parents" for reason in reasons):  # The rank is needed earlier in the pipeline.
+        parents = (yield Request("job_info", {"queue": queue, "offset": offset})).body["parents"]
+        if (found := (yield from _find_unfinished(parents))) is None:
+            break
+        queue, offset = found
+        start, reasons = f"waits for job {queue}/{offset}, which ", (yield from explain(queue, offset))
+    if {reason.code for reason in reasons} <= FOR_A_RANK:
+        job = yield from describe_job(queue, offset)
+        if (why := lending.lend_rank(queue, job.task, bool(job.needs and job.needs.get("ranks")))) is not None:
+            return why and f"{start}does not run: {why}"
+    why = yield from _describe_obstacle(queue, offset, reasons)
+    return why and start + why
+
+
+def _describe_obstacle(queue: str, offset: int, reasons: Sequence[Reason]) -> Steps[str]:
     why = yield from _not_taken(queue, offset, reasons)
     is_taken = any(reason.code in (JobStatus.LEASED, JobStatus.RUNNING, "result_held") for reason in reasons)
     return why and f"{'is held up' if is_taken else 'does not run'}: {why}"

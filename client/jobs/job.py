@@ -26,7 +26,7 @@ from ..connection import operations
 from ..connection.base_connection import BaseConnection, Consistency
 from ..connection.clock import monotonic
 from ..connection.queue_ref import QueueRef
-from ..connection.steps import Deadline, Steps, once_each, within
+from ..connection.steps import Deadline, Steps, within
 from ..connection.sync_methods import TiedMethods
 from ..large.stubs import saved_whole
 from ..session.request import OneWayRequest, Request
@@ -118,11 +118,12 @@ class BaseJob(Handle):
 
     def _retry(self, fresh: bool, once: str | None = None) -> Steps[Self]:
         from .repairs import is_stalled, plan_repair  # imported here because few programs need it
+        from .retries import check_key, conclude, retry_part
 
+        once = check_key(once)
         try:
-            steps = operations.ask("job_retry", **self._job_args, **operations.retry_args(fresh))
-            offset = int((yield from once_each(once, steps))["offset"])
-            yield from operations.tell_of_children(self.queue, [self.offset])
+            moved = yield from retry_part("job_retry", self._job_args, fresh, once)
+            ((offset, _),) = yield from conclude(self.queue, moved)
         except (InvalidArgument, NotFound):
             (info,) = (yield Request("job_status", {"queue": self.queue, "offsets": [self.offset]})).body["jobs"]
             if not is_stalled(info["status"], info.get("reason")) or (info.get("retried_as") and once is None):

@@ -6,5 +6,6 @@ callback. It has a module of its own, so that they need not import the client fo
 
 from collections.abc import Callable
 
-# The callback takes the queue of the other jobs, and returns whether this process has lent its rank to them.
-lend_rank: Callable[[str], bool] | None = None
+# The callback takes the queue and the task of another job, and whether that job asks for MPI ranks. It returns "" if
+# this process has lent its rank, the reason if it cannot, and None if the job belongs to other pools.
+lend_rank: Callable[[str, str | None, bool], str | None] | None = None

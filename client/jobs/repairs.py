@@ -6,23 +6,23 @@ because a job always waits for the latest retries of its parents.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from contextlib import suppress
 from graphlib import TopologicalSorter
 from itertools import islice
 from typing import Any, Final
 
-from ...common.errors import InvalidArgument, PermissionDenied
+from ...common.errors import InvalidArgument, NotFound, PermissionDenied
 from ...protocol.access import MANAGE, PUSH, Grant, rights_on
 from ...protocol.headers import FROM_PARENTS
 from ...protocol.incarnations import INCARNATIONS
 from ...protocol.job_status import PARENT_FAILED, UNFINISHED, JobStatus
-from ..connection.operations import retry_jobs
 from ..connection.queue_ref import QueueRef
 from ..connection.steps import AllOf, Steps
 from ..session.request import Request
 from ..types.job_ids import Span, array_id, parse_id, spans_of
-from .reruns import rerun
+from .reruns import log, rerun
+from .retries import retry_jobs
 
 AT_ONCE: Final = 100
 Job = tuple[str, int]
@@ -35,9 +35,13 @@ def is_stalled(status: str, reason: str | None) -> bool:
     return status == JobStatus.CANCELLED and (reason or "").startswith(PARENT_FAILED)
 
 
-def plan_repair(queue: str, offsets: Sequence[int]) -> Steps[Repair]:
-    """Plan the retry of these cancelled jobs. Raises InvalidArgument or PermissionDenied, and changes nothing."""
+def plan_repair(queue: str, offsets: Sequence[int], chosen: Iterable[int] = ()) -> Steps[Repair]:
+    """Plan the retry of these cancelled jobs. Raises InvalidArgument or PermissionDenied, and changes nothing.
+
+    The caller is about to run the jobs in `chosen` again, so they are no obstacle.
+    """
     plan = Repair(queue, offsets, (yield Request("whoami", {})).body if offsets else {})
+    plan.chosen = {(queue, offset) for offset in chosen}
     yield from plan.add(plan.last)
     return plan
 
@@ -50,23 +54,27 @@ def _by_queue(jobs: Iterable[Any]) -> dict[str, list[int]]:
 
 
 class Repair:
-    """The jobs to retry. `needs` has the ranges of parents of each cancelled job, and the failed jobs of each range."""
+    """The jobs to retry. `needs` has the ranges of parents of each job, and the failed jobs of each range."""
 
     def __init__(self, queue: str, offsets: Sequence[int], caller: Mapping[str, Any]) -> None:
         self.last, self._queue = {(queue, offset): None for offset in offsets}, queue
         self.dead: set[Job] = set()
         self.needs: dict[Any, list[Any]] = {}
+        self.chosen: set[Job] = set()
+        self._missing: dict[Range, str] = {}  # For each range, the id of a job that is no longer stored.
         self._caller = caller
         self._queues: set[tuple[str, str | None]] = set()  # The queues of parents that are known to exist.
 
     def run(self, args: Mapping[str, Any]) -> Steps[list[Span]]:
         """Retry the jobs, parents first, and return the new last jobs. Only those get the `args` of `job_rerun`."""
-        for name, some in _by_queue(self.dead).items():
-            yield from retry_jobs(name, spans_of(some), args["fresh"], tells=False)
+        for id in islice(self._missing.values(), 1):
+            log.warning("the retry does not wait for job %s, which is no longer stored and may not have run", id)
         order, new = TopologicalSorter(self.needs), dict[int, int]()
         order.prepare()
         while ready := order.get_ready():
-            jobs = [it for it in ready if len(it) == 2 and it in self.needs]
+            for name, some in _by_queue(it for it in ready if it in self.dead).items():
+                yield from retry_jobs(name, spans_of(some), args["fresh"], tells=False)
+            jobs = [it for it in ready if len(it) == 2 and it in self.needs and it not in self.dead]
             for name, some in _by_queue(it for it in jobs if it not in self.last).items():
                 yield from rerun(name, some, {"fresh": args["fresh"]})
             own = sorted(it[1] for it in jobs if it in self.last)
@@ -84,7 +92,7 @@ class Repair:
             for job, request in zip(some, requests, strict=True):
                 self._check(job, info := request.body)
                 if info["status"] == JobStatus.DEAD:
-                    self.dead.add(job)
+                    yield from self._add_dead(job, info["parents"])
                     continue
                 self.needs[job] = [(*parents,) for parents in info["parents"]]
                 for parents in self.needs[job]:
@@ -94,9 +102,28 @@ class Repair:
                         with suppress(PermissionDenied):  # `_failed` explains that error.
                             yield from ref.ask()
                     if parents not in self.needs:
-                        self.needs[parents] = yield from _failed(parents, FROM_PARENTS in info["headers"])
-                        waiting.update(it for it in self.needs[parents] if it not in self.needs and it not in self.dead)
+                        self.needs[parents], missing = yield from _failed(parents, self.chosen)
+                        self._missing |= {parents: missing} if missing else {}
+                        waiting.update(it for it in self.needs[parents] if it not in self.needs)
+                    # Only a purge cancels a job without naming the parent.
+                    if parents in self._missing and (
+                        FROM_PARENTS in info["headers"] or info["reason"] == PARENT_FAILED
+                    ):
+                        raise InvalidArgument(
+                            f"the jobs need job {self._missing[parents]}, which has expired or was purged",
+                            f"{_UNCHANGED}; submit them again",
+                        )
             waiting.difference_update(some)
+
+    def _add_dead(self, job: Job, parents: Iterable[Range]) -> Steps[None]:
+        """Add a dead job. Its failed parents are not retried for its sake, but if they are retried, they come first."""
+        self.dead.add(job)
+        self.needs[job] = [(*jobs, "earlier") for jobs in parents]
+        for key in self.needs[job]:
+            if key not in self.needs:
+                self.needs[key] = []
+                with suppress(InvalidArgument, NotFound, PermissionDenied):
+                    self.needs[key], _ = yield from _failed(key[:3], self.chosen)
 
     def _check(self, job: Job, info: Mapping[str, Any]) -> None:
         id = f"{job[0]}/{job[1]}"
@@ -117,9 +144,12 @@ class Repair:
         return all(enough & rights_on(queue, map(Grant.parse, grants)) for grants in limits)
 
 
-def _failed(parents: Range, needs_results: bool) -> Steps[list[Job]]:
-    """Return the latest retries of the jobs in a range that have to run again. Raises an error if one cannot."""
-    (queue, at, count), offsets, found = parents, list[int](), list[Job]()
+def _failed(parents: Range, chosen: Container[Job]) -> Steps[tuple[list[Job], str]]:
+    """Return the latest retries of the jobs in a range that have to run again. Raises an error if one cannot.
+
+    Also return the id of a job that is no longer stored, or "".
+    """
+    (queue, at, count), offsets, found, missing = parents, list[int](), list[Job](), ""
     try:
         while at < parents[1] + count:
             body = (yield Request("job_ranges", {"queue": queue, "offset": at, "count": parents[1] + count - at})).body
@@ -135,11 +165,16 @@ def _failed(parents: Range, needs_results: bool) -> Steps[list[Job]]:
             status, reason, id = info["status"], info.get("reason"), f"{queue}/{info['offset']}"
             if info.get("retried_as") and (retry := parse_id(info["retried_as"]))[0] == queue:
                 offsets.append(retry[1])
+            elif (queue, info["offset"]) in chosen:
+                continue
             elif status == JobStatus.DEAD or is_stalled(status, reason):
                 found.append((queue, info["offset"]))
             elif status == JobStatus.CANCELLED:
                 hint = f"{_UNCHANGED}; first run `penstock job retry {id} --status cancelled`"
                 raise InvalidArgument(f"the jobs need job {id}, which was cancelled by hand", hint)
-            elif status != JobStatus.DONE and status not in UNFINISHED and (reason or needs_results):
-                raise InvalidArgument(f"the jobs need job {id}, which has expired", f"{_UNCHANGED}; submit them again")
-    return found
+            elif status != JobStatus.DONE and status not in UNFINISHED:
+                if reason:
+                    hint = f"{_UNCHANGED}; submit them again"
+                    raise InvalidArgument(f"the jobs need job {id}, which has expired", hint)
+                missing = id
+    return found, missing

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
@@ -15,6 +16,8 @@ from ..session.request import Request
 from ..types.job_ids import Span, array_id, spans_of
 
 RETRIABLE: Final = (JobStatus.DEAD, JobStatus.DONE, JobStatus.CANCELLED)
+
+log = logging.getLogger("penstock")
 
 
 def statuses_of(status: str | Iterable[str]) -> set[str]:
@@ -35,6 +38,17 @@ def changes_of(cores: Any, memory: Any, time_limit: Any) -> dict[str, int]:
     return {key: kind.pack(value, name) for key, name, value, kind in options if value is not None}
 
 
+def rerun_batch(args: dict[str, Any]) -> Steps[Mapping[str, Any]]:
+    """Send one `job_rerun`, and return the body of its reply."""
+    body: Mapping[str, Any] = (yield Request("job_rerun", args)).body
+    if "older" in body:
+        log.warning(
+            "the latest retry of job %s was cancelled, so job %s/%d takes its last successful result",
+            body["older"], args["queue"], body["offset"],
+        )  # fmt: skip
+    return body
+
+
 def rerun(queue: str, offsets: Sequence[int], args: Mapping[str, Any]) -> Steps[list[Span]]:
     """Submit these jobs again in order, and return the new jobs.
 
@@ -48,7 +62,7 @@ def rerun(queue: str, offsets: Sequence[int], args: Mapping[str, Any]) -> Steps[
         while first < end:
             asked = {"queue": queue, "offset": first, "count": min(end - first, RETRY_MAX), **args}
             try:
-                body = (yield Request("job_rerun", asked)).body
+                body = yield from rerun_batch(asked)
             except (InvalidArgument, NotFound) as error:
                 refusal, skipped, first = refusal or error, skipped + 1, first + 1
                 continue

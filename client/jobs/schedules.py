@@ -11,8 +11,9 @@ from typing import Any, Generic, Literal, TypeVar, Unpack
 from ...common.errors import InvalidArgument, NotFound, PermissionDenied, ProtocolError, shown
 from ...common.units import Duration, duration_ms
 from ...protocol import wire
-from ...protocol.headers import CHECKED, INFERRED, ONLY_TASK, TASK, pool_option
+from ...protocol.headers import CHECKED, COMMAND, INFERRED, ONLY_TASK, TASK, pool_option
 from ...protocol.markers import is_task
+from ...protocol.values import unpack
 from ..connection import operations
 from ..connection.base_connection import BaseConnection
 from ..connection.queue_ref import QueueRef
@@ -26,6 +27,9 @@ from .job import BaseJob, Job
 from .spec import TaskLike, job_for, with_context
 from .submit import with_queue
 from .support import SCHEDULE
+
+OF_COMMAND = f"""--task {COMMAND} --args '{{"command": ["sh", "-c", "LINE"]}}'"""
+OF_TASK = """a dictionary with the arguments of one job, such as --args '{"x": 3}'. Add a schedule for each job"""
 
 log = logging.getLogger("penstock")
 
@@ -112,10 +116,11 @@ class Schedules(SyncMethods, BaseSchedules[Job]):
             missed: What happens to due times that passed while the broker was down or the schedule was paused. `"once"`
                 creates one job for all of them, `"all"` creates one for each (at most 1,000), and `"skip"` creates
                 none.
-            overlap: If false, no job is created while the previous job is unfinished.
+            overlap: If false, no job is created while the previous job is unfinished. So with `missed="all"`, only the
+                first missed due time gets a job.
             replace: If true, replace a schedule with the same name. An identical schedule continues undisturbed, so an
                 application can add its schedules at every start. A changed schedule keeps its last job and a user's
-                pause.
+                pause. If its timing is the same, it also keeps its next due time.
             **options: The `ScheduleOptions` of the jobs, such as `priority` or `time_limit`.
 
         Raises:
@@ -197,11 +202,30 @@ def _add(
     with suppress(ProtocolError):  # An older broker may not know the requests about pools.
         if is_job and TASK not in (header or {}) and (task := (yield from _inferred_task(asked["queue"], former))):
             header = {**(header or {}), TASK: task, INFERRED: True}
+        yield from _warn_if_doomed(asked["queue"], (header or {}).get(TASK), body)
 
     def add(bodies: list[bytes]) -> Steps[ScheduleInfo]:
         return operations.add_schedule(asked, wire.pack_payload(bodies, [header] if header else None))
 
     return (yield from with_stubs(connection, asked["queue"], [body], add) if is_job else add([body]))
+
+
+def _warn_if_doomed(queue: str, task: str | None, body: bytes) -> Steps[None]:
+    """Warn if the connected pools of a queue can never run a job with this body, and show a form that works."""
+    with suppress(PermissionDenied):  # A user who may only push still gets the schedule.
+        offers = yield from operations.pool_offers(queue)
+        tasks = {name for offer in offers for each, name in offer.runs if each == queue}
+        arguments = None
+        with suppress(ProtocolError):  # A body may be any bytes.
+            arguments = unpack(body)
+        is_named = isinstance(arguments, dict) and all(isinstance(name, str) for name in arguments)
+        if COMMAND in tasks and (task == COMMAND or (task is None and all(map(pool_option, tasks)))):
+            if task is None or not (is_named and isinstance((arguments or {}).get("command"), list)):
+                log.warning(
+                    "the pools of queue %s run commands, so the schedule needs this form: %s", queue, OF_COMMAND
+                )
+        elif tasks and not is_named:
+            log.warning("the pools of queue %s cannot run the schedule's jobs, which need %s", queue, OF_TASK)
 
 
 def _strict(headers: Mapping[str, Any]) -> dict[str, Any]:

@@ -1,8 +1,9 @@
 """Prevents a deadlock when a job waits for other jobs of the same pool, by lending its rank to them.
 
 If the jobs on all ranks are waiting, no rank is left for the jobs that they wait for. So when a worker process learns
-that those jobs only lack a free rank, it starts an extra pool with one rank and the same tasks. Jobs in the extra pool
-may also wait and lend their rank. The extra pool stops taking jobs when the waiting job has finished.
+that those jobs only lack a free rank, it starts an extra pool with one rank and the same tasks. Each queue gets its own
+extra pool, because a pool for all queues would start further jobs that wait. Jobs in an extra pool may also wait and
+lend their rank. An extra pool stops taking jobs when the waiting job has finished.
 """
 
 from __future__ import annotations
@@ -15,10 +16,16 @@ import threading
 from queue import SimpleQueue
 
 from ..loading.pool_code import VARIABLE as CODE_VARIABLE
+from ..loading.task_module import Tasks
 from ..protocol.pool_settings import PoolSettings, pool_command
 
 IDLE_S = 5.0  # The extra pool exits after being idle for this long.
 GRACE_S = 7 * 86_400.0  # A very long grace period, so that a job that has started in the extra pool can finish.
+QUEUES_VARIABLE = "PENSTOCK_LENDER_QUEUES"  # This tells an extra pool all queues of the first pool.
+NO_MPI = (
+    "a job of the same pool is waiting for it, and cannot lend its rank if MPI is involved. If no rank becomes free, "
+    "start another pool, or pass the job as an argument to a later job instead of waiting"
+)
 
 log = logging.getLogger("penstock")
 
@@ -26,51 +33,54 @@ log = logging.getLogger("penstock")
 class Lender:
     """Starts an extra one-rank pool while this worker's job waits for other jobs. Any thread may call `lend`."""
 
-    def __init__(self, settings: PoolSettings) -> None:
-        self._settings = settings
+    def __init__(self, settings: PoolSettings, tasks: Tasks) -> None:
+        self._settings, self._tasks = settings, tasks
+        self._queues = {*settings.queues, *os.environ.get(QUEUES_VARIABLE, "").split()}
         # Remember the environment and the working directory now, before loading a code bundle changes them.
         self._environment, self._directory = dict(os.environ), os.getcwd()
         self._wanted: SimpleQueue[str] = SimpleQueue()
-        self._pool: subprocess.Popen[bytes] | None = None
+        self._pools: dict[str, subprocess.Popen[bytes]] = {}  # The keys are the queues.
         # The kernel kills the extra pool when the thread that started it exits, so use a permanent thread.
         threading.Thread(target=self._run, name="penstock lender", daemon=True).start()
 
-    def lend(self, queue: str) -> bool:
-        """Start an extra pool for `queue`, whose jobs the current job is waiting for.
-
-        Return False, and do nothing, if this pool does not serve that queue.
-        """
-        is_own = queue in self._settings.queues
-        if is_own:
-            self._wanted.put(queue)
-        return is_own
+    def lend(self, queue: str, task: str | None, has_ranks: bool) -> str | None:
+        """Start an extra pool for a job that the current job is waiting for. See `lending.lend_rank`."""
+        if queue not in self._queues:
+            return None
+        meant = [it for it in self._tasks.values() if it.name == task or (task is None and it.queue == queue)]
+        if has_ranks or (meant and all(it.collective for it in meant)):
+            return NO_MPI
+        self._wanted.put(queue)
+        return ""
 
     def take_back(self) -> None:
-        """Stop the extra pool, because the waiting job has finished."""
-        if self._pool is not None:
-            self._pool.terminate()
-            self._pool = None
+        """Stop the extra pools, because the waiting job has finished."""
+        while self._pools:
+            self._pools.popitem()[1].terminate()
 
     def stop_now(self) -> None:
-        """Make the extra pool interrupt its job, and wait for that, because it would die with this process."""
-        if self._pool is not None:
+        """Make the extra pools interrupt their jobs, and wait for that, because they would die with this process."""
+        pools = [*self._pools.values()]
+        for pool in pools:
             for number in (signal.SIGTERM, signal.SIGINT):  # Two equal signals could merge into one.
-                self._pool.send_signal(number)
-            self._pool.wait()
+                pool.send_signal(number)
+        for pool in pools:
+            pool.wait()
 
     def _run(self) -> None:
         while queue := self._wanted.get():
-            if self._pool is None or self._pool.poll() is not None:
+            if (pool := self._pools.get(queue)) is None or pool.poll() is not None:
                 log.warning(
                     "a job is waiting for jobs of %s that have no free rank: starting an extra rank for them", queue
                 )
-                self._pool = subprocess.Popen(
+                self._pools[queue] = subprocess.Popen(
                     self._command(queue),
                     cwd=self._directory,
                     env={
                         **self._environment,
                         "PYTHONPATH": os.pathsep.join(self._settings.sys_path),
                         CODE_VARIABLE: str(self._settings.code_file),
+                        QUEUES_VARIABLE: " ".join(self._queues),
                     },
                     stdin=subprocess.DEVNULL,
                     start_new_session=True,

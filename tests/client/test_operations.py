@@ -10,10 +10,11 @@ import pytest
 
 from penstock.client.connection import operations
 from penstock.client.connection.steps import AllOf, Steps
+from penstock.client.jobs import retries
 from penstock.client.jobs.call import call
 from penstock.client.jobs.spec import JobSpec
 from penstock.client.session.request import Request
-from penstock.common.errors import AlreadyExists, InvalidArgument, NotFound, PenstockError
+from penstock.common.errors import AlreadyExists, InvalidArgument, NotFound, PenstockError, ProtocolError
 from penstock.common.units import Duration
 
 GROUP = {
@@ -125,16 +126,18 @@ def test_many_jobs_are_cancelled_some_thousands_at_a_time() -> None:
 def test_one_job_of_an_array_that_has_ended_is_no_error() -> None:
     gone = InvalidArgument("job jobs/7 has ended already (done)")
     assert play(operations.cancel_jobs("jobs", [(7, 1), (9, 1)]), gone, {"cancelled": 1})[0] == 1
-    assert play(operations.retry_jobs("jobs", [(7, 1)]), gone)[0] == []
+    assert play(retries.retry_jobs("jobs", [(7, 1)]), gone, gone)[0] == []
 
 
 def test_dead_jobs_are_retried_until_there_are_no_more_or_enough() -> None:
     pages = [{"offset": 0, "count": n, "retried": [[0, n, 50_000]]} for n in (2_000, 4)]
-    again, asked = play(operations.retry_dead("jobs", None), *pages, *[{"dependents": []}] * operations.TOLD_MAX)
+    plan, children = {"runs": [], "forgotten": None}, [{"dependents": []}] * retries.TOLD_MAX
+    again, asked = play(retries.retry_dead("jobs", None), plan, pages[0], plan, pages[1], *children)
     assert again == [(50_000, 2_000), (50_000, 4)]
-    assert [each.args["limit"] for each in asked[:2]] == [2_000, 2_000]
+    assert [each.args["limit"] for each in asked[:4]] == [2_000] * 4
     nothing = {"offset": None, "count": 0, "retried": []}
-    assert play(operations.retry_dead("jobs", 3), nothing)[1][0].args["limit"] == 3
+    older_broker = ProtocolError("there is no operation job_retry_dead_plan")
+    assert play(retries.retry_dead("jobs", 3), older_broker, nothing)[1][1].args["limit"] == 3
 
 
 def test_messages_are_moved_until_there_are_no_more_or_enough() -> None:

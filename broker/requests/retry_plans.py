@@ -1,0 +1,58 @@
+"""Tells a client which dead jobs it has to retry with `job_rerun`.
+
+A plain retry moves dead letters in bulk, so the jobs keep their old parents. That is wrong if a parent has run again,
+or is about to do so in the same retry.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import cache, partial
+from typing import Any
+
+from ...peers import commands as cmd
+from ...protocol.job_status import JobStatus
+from ..commands.redrive import DeadLetters, letters_of
+from ..queues.queue import Queue
+from ..state.job_status import job_queue
+from ..state.state import State
+from .latest_parents import find_retried
+from .payload_reader import ReadResult
+from .proposals import Args
+
+
+def plan_retry(state: State, args: Args, *_: Any) -> ReadResult:
+    """List the dead jobs that a retry would take, in order, as [first, count, whether they need `job_rerun`].
+
+    The list is empty if no job needs that. `forgotten` names a job that would need it, but has lost its outcome.
+    """
+    queue, runs, forgotten = job_queue(state, args["queue"]), list[list[int]](), None
+    command = cmd.Retry(**args) if "offset" in args else cmd.RetryDead(**args)
+    for origin, count, is_stale in _classify(state, queue, letters_of(state, queue, command)):
+        if is_stale and queue.outcomes.at(origin) is None:
+            is_stale, forgotten = False, origin
+        if runs and (runs[-1][0] + runs[-1][1], runs[-1][2]) == (origin, is_stale):
+            runs[-1][1] += count
+        else:
+            runs.append([origin, count, is_stale])
+    return ReadResult({"runs": runs if any(is_stale for _, _, is_stale in runs) else [], "forgotten": forgotten})
+
+
+def _classify(state: State, queue: Queue, letters: list[DeadLetters]) -> Iterator[tuple[int, int, bool]]:
+    """Yield the first job and the count of each group of dead letters, and whether its parents are out of date."""
+    has_changed = cache(partial(_has_changed, state, queue))
+    for some in letters:
+        for extent, first, end in some.queue.extents.between(some.first, some.end):
+            state.work += 1
+            kept, origin = extent.properties or {}, some.origin + first - some.first
+            if not state.queues.deleted_parents(kept) and any(has_changed(*it) for it in kept.get("after", ())):
+                yield from ((at, 1, True) for at in range(origin, origin + end - first))
+            else:
+                yield origin, end - first, False
+
+
+def _has_changed(state: State, own: Queue, name: str, first: int, count: int) -> bool:
+    if find_retried(state, [(name, first, count)]) is not None:
+        return True
+    outcomes = own.outcomes.between(first, first + count) if name == own.name else ()
+    return any(it.status == JobStatus.DEAD for it in outcomes)

@@ -1,0 +1,169 @@
+"""Retries dead jobs. Every way of doing so ends in `retry_part`.
+
+The broker moves dead letters in bulk, but those jobs keep their old parents. So the client first asks for a plan, which
+names the jobs whose parents have run again. Each of them is retried with `job_rerun`, which takes the latest retries.
+
+With an idempotency key, each step of a plan gets a key that is derived from the key and the request. An empty
+transaction then uses up the key itself. A repeated call reads the stored replies, because its own plan would differ.
+"""
+
+from __future__ import annotations
+
+import itertools
+import logging
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from hashlib import sha256
+from typing import Any, Final
+
+from ...common.errors import InvalidArgument, NotFound, PenstockError, PermissionDenied, ProtocolError
+from ...protocol import wire
+from ...protocol.incarnations import INCARNATIONS
+from ...protocol.limits import RETRY_MAX
+from ..connection.operations import apply_to_spans, cut_spans
+from ..connection.steps import PARTS_ONCE, AllOf, Steps, once_each
+from ..session.request import Request
+from ..tables.transaction import answered
+from ..types.checks import how_many
+from ..types.job_ids import Span, array_id
+from .reruns import rerun_batch
+
+TOLD_MAX: Final = 10  # The most retried jobs whose children are looked up for a warning.
+Retried = tuple[int | None, int, int]  # The first dead job if it is known, the count, and the first new job.
+
+log = logging.getLogger("penstock")
+
+
+def retry_jobs(queue: str, spans: Iterable[Span], fresh: bool = False, tells: bool = True) -> Steps[list[Span]]:
+    """Retry the dead jobs in these ranges of offsets, and return the ranges of offsets of the new jobs."""
+    spans, plans, retried = [*spans], [], list[Retried]()
+    with suppress(ProtocolError):  # A broker before 0.9.0 has no plans.
+        plans = yield from apply_to_spans("job_retry_plan", queue, spans)
+    if not any(plan["runs"] for plan in plans):  # These requests can share commits.
+        bodies = yield from apply_to_spans("job_retry", queue, spans, **_fresh_args(fresh))
+        return (yield from conclude(queue, [it for body in bodies for it in body["retried"]], tells))
+    for first, count in cut_spans(spans, RETRY_MAX):
+        try:
+            retried += yield from retry_part("job_retry", {"queue": queue, "offset": first, "count": count}, fresh)
+        except (InvalidArgument, NotFound):  # The broker skips a job that is not dead, unless it is named alone.
+            if count > 1:
+                raise
+    return (yield from conclude(queue, retried, tells))
+
+
+def retry_dead(queue: str, limit: int | None, fresh: bool = False, once: str | None = None) -> Steps[list[Span]]:
+    """Retry the oldest dead jobs of a queue, and return the ranges of offsets of the new jobs."""
+    retried, number = list[Retried](), 0
+    left, key = None if limit is None else how_many(limit, "limit"), check_key(once)
+    while left != 0:
+        asked = RETRY_MAX if left is None else min(left, RETRY_MAX)
+        some = yield from retry_part("job_retry_dead", {"queue": queue, "limit": asked}, fresh, key)
+        retried += some
+        if sum(count for _, count, _ in some) < asked:
+            break
+        left, number = left and left - asked, number + 1
+        key = once and f"{once}/{number}"
+    return (yield from conclude(queue, retried))
+
+
+def check_key(once: str | None) -> str | None:
+    return None if once is None else str(PARTS_ONCE.pack(once, "once"))
+
+
+def retry_part(op: str, args: Mapping[str, Any], fresh: bool, once: str | None = None) -> Steps[list[Retried]]:
+    """Do what one `job_retry` or `job_retry_dead` does, but let each job wait for the latest retries of its parents."""
+    plain = {**args, **_fresh_args(fresh)}
+    prefix = once and sha256(repr((once, op, {**plain, INCARNATIONS: None})).encode()).hexdigest()
+    stored = (yield from answered(once)) if once else None
+    done = (yield from _read_steps(prefix)) if prefix else []
+    retried = [it for body in done for it in _list_retried(body)]
+    if done and stored is not None:
+        return retried
+    left = {**args, "limit": args["limit"] - sum(count for _, count, _ in retried)} if "limit" in args else args
+    runs = [] if stored is not None else (yield from _plan(op, left))
+    if not runs and not done:
+        return _list_retried((yield from _send(op, plain, once)))
+    if not runs and left.get("limit"):  # An interrupted call has left only jobs that need no plan.
+        runs = [(0, left["limit"], False)]
+    # A range skips jobs that are no longer dead. With a key, a skipped step would leave a gap in the stored replies.
+    may_skip = not once and ("limit" in args or args.get("count", 1) > 1)
+    keys = (prefix and f"{prefix}/{number}" for number in itertools.count(len(done)))
+    same = {name: value for name, value in plain.items() if name not in ("offset", "count", "limit")}
+    for first, count, is_stale in runs:
+        if is_stale:
+            retried += yield from _rerun_each(same, range(first, first + count), keys, may_skip)
+        else:
+            some = {"limit": count} if "limit" in args else {"offset": first, "count": count}
+            retried += _list_retried((yield from _send(op, same | some, next(keys))))
+    if once:
+        yield Request("transact", {"once": once}, wire.pack_payload([]))
+    return retried
+
+
+def _rerun_each(
+    args: Mapping[str, Any], offsets: range, keys: Iterator[str | None], may_skip: bool
+) -> Steps[list[Retried]]:
+    retried: list[Retried] = []
+    for offset in offsets:
+        with suppress(*[NotFound] * may_skip):  # Another client has just retried the job.
+            body = yield from once_each(next(keys), rerun_batch({**args, "offset": offset}))
+            retried.append((offset, 1, body["offset"]))
+    return retried
+
+
+def _plan(op: str, args: Mapping[str, Any]) -> Steps[list[tuple[int, int, bool]]]:
+    try:
+        plan = (yield Request(f"{op}_plan", {**args})).body
+    # The broker is older than 0.9.0, or the retry itself will report what is wrong.
+    except (ProtocolError, InvalidArgument, NotFound, PermissionDenied):
+        return []
+    if plan["forgotten"] is not None:
+        log.warning(
+            "job %s/%d was forgotten, so its retry cannot take the new results of its parents: submit it again",
+            args["queue"], plan["forgotten"],
+        )  # fmt: skip
+    return [*plan["runs"]]
+
+
+def _read_steps(prefix: str) -> Steps[list[dict[str, Any]]]:
+    """Return the replies to the steps that an earlier call has carried out."""
+    bodies: list[dict[str, Any]] = []
+    while (body := (yield from answered(f"{prefix}/{len(bodies)}"))) is not None:
+        bodies.append(body)
+    return bodies
+
+
+def _send(op: str, args: Mapping[str, Any], once: str | None) -> Steps[Mapping[str, Any]]:
+    body: Mapping[str, Any] = (yield Request(op, {**args, "once": once} if once else {**args})).body
+    if body.get("differs"):
+        raise InvalidArgument(f"the id {once!r} was used for another request", "use a different id for each request")
+    return body
+
+
+def _list_retried(body: Mapping[str, Any]) -> list[Retried]:
+    return [*body["retried"]] if "retried" in body else [(None, body["count"], body["offset"])]
+
+
+def _fresh_args(fresh: bool) -> dict[str, Any]:
+    """Return the argument `fresh`. It is omitted when false, because older nodes do not know it."""
+    return {"fresh": True} if fresh else {}
+
+
+def conclude(queue: str, retried: Sequence[Retried], tells: bool = True) -> Steps[list[Span]]:
+    """Return the new jobs. If `tells`, warn of the jobs that the dead jobs have cancelled, which stay cancelled."""
+    offsets = (at for old, count, _ in retried if tells and old is not None for at in range(old, old + count))
+    requests = [
+        Request("job_info", {"queue": queue, "offset": offset}) for offset in itertools.islice(offsets, TOLD_MAX)
+    ]
+    if requests:
+        with suppress(PenstockError):  # The retry has succeeded, and the caller must learn that.
+            yield AllOf(requests)
+    found = [(it, child) for it in requests if it.done and not it.error for child in it.body.get("dependents", ())]
+    for request, (name, first, count) in found[:1]:
+        id = array_id(name, [(first, count)])
+        log.warning(
+            "%s%s stay%s cancelled because of %s/%d. To revive the whole pipeline, retry its last job. To revive only "
+            "the next stage, run: penstock job retry %s",
+            id, " and others" * (len(found) > 1), "s" * (len(found) == count == 1), queue, request.args["offset"], id,
+        )  # fmt: skip
+    return [(int(new), int(count)) for _, count, new in retried]
