@@ -5,7 +5,17 @@ callback. It has a module of its own, so that they need not import the client fo
 """
 
 from collections.abc import Callable
+from typing import NamedTuple
 
-# The callback takes the queue and the task of another job, and whether that job asks for MPI ranks. It returns "" if
-# this process has lent its rank, the reason if it cannot, and None if the job belongs to other pools.
-lend_rank: Callable[[str, str | None, bool], str | None] | None = None
+
+class AwaitedJob(NamedTuple):
+    """A job that has not started, and that may lack only a rank."""
+
+    queue: str
+    task: str | None
+    has_ranks: bool  # Whether the job itself asks for MPI ranks.
+    is_leased: bool
+
+
+# The callback returns "" if this process has lent its rank, the reason if it cannot, and None if it is not concerned.
+lend_rank: Callable[[AwaitedJob], str | None] | None = None

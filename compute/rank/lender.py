@@ -15,6 +15,7 @@ import subprocess
 import threading
 from queue import SimpleQueue
 
+from ...client.jobs.lending import AwaitedJob
 from ..loading.pool_code import VARIABLE as CODE_VARIABLE
 from ..loading.task_module import Tasks
 from ..protocol.pool_settings import PoolSettings, pool_command
@@ -43,14 +44,16 @@ class Lender:
         # The kernel kills the extra pool when the thread that started it exits, so use a permanent thread.
         threading.Thread(target=self._run, name="penstock lender", daemon=True).start()
 
-    def lend(self, queue: str, task: str | None, has_ranks: bool) -> str | None:
+    def lend(self, job: AwaitedJob) -> str | None:
         """Start an extra pool for a job that the current job is waiting for. See `lending.lend_rank`."""
-        if queue not in self._queues:
+        if job.queue not in self._queues:
             return None
-        meant = [it for it in self._tasks.values() if it.name == task or (task is None and it.queue == queue)]
-        if has_ranks or (meant and all(it.collective for it in meant)):
+        meant = [it for it in self._tasks.values() if (it.name == job.task if job.task else it.queue == job.queue)]
+        if job.has_ranks or (meant and all(it.collective for it in meant)):
             return NO_MPI
-        self._wanted.put(queue)
+        if job.is_leased:
+            return None
+        self._wanted.put(job.queue)
         return ""
 
     def take_back(self) -> None:
