@@ -114,7 +114,8 @@ def _config(tables: Mapping[str, Any]) -> Config:
         if name not in sections:
             raise _unknown(name, sections, "")
         if not isinstance(table, dict):
-            raise values.refuse(name, table, f"write [{name}] and its keys below it")
+            header = f"{name}.NAME" if name in ("queues", "topics", "notify") else name
+            raise values.refuse(name, table, f"write [{header}] and its keys below it")
     config = Config(
         node=_section(Node(), "node", tables.get("node", {})),
         cluster=_cluster(tables.get("cluster", {})),

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from difflib import get_close_matches
 from typing import Any, Final
 
 from ..common.errors import InvalidArgument
 from ..peers.commands import Create
 from ..protocol.kinds import Name
 from ..protocol.queue_options import (
+    OPTIONS,
     QUEUE,
     TOPIC,
     Options,
@@ -45,6 +47,10 @@ def _read_section(kind: str, name: str, table: Any) -> Create:
         check_free(Name().pack(name, "the name"), "the name")
     for key, value in table.items():
         with _naming(f"{section}.{key}"):
+            if key not in (known := [it.user_name for it in OPTIONS.values() if kind in it.of]):
+                close = get_close_matches(key, known, 1, cutoff=0.8)
+                hint = f"did you mean {close[0]}?" if close else f"the options are {', '.join(known)}"
+                raise InvalidArgument(f"a {kind} has no such option", hint)
             options |= check_options(pack_options({key: None if value == NO_LIMIT else value}), kind)
     with _naming(section):
         check_result_queue(name, Options(**options))

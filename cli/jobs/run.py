@@ -24,7 +24,7 @@ from ...protocol.headers import COMMAND, EXECUTABLE, KEEP_OUTPUT
 from ..common import output
 from ..common.exit_codes import OK
 from ..common.options import Command, Options, complete_names
-from ..common.swallowed_words import DRY_RUN, find_taken_words, list_options
+from ..common.swallowed_words import DRY_RUN, find_taken_words
 from .from_table import SHOWN_MAX, Source, opened, print_dry_run, table_flags
 from .notify import check_notify, notify_option, watch_submitted
 from .outputs import Outputs
@@ -66,7 +66,7 @@ class _RunCommand(Command):
         for option, value, following in () if ctx.resilient_parsing else find_taken_words(ctx, args):
             if option != "--resume" or value == DRY_RUN or os.path.isdir(value):  # `Command` refuses --dry-run.
                 continue
-            is_option = (value.partition("=")[0] if value.startswith("--") else value[:2]) in list_options(ctx)
+            is_option = value.startswith("-") and value != "--"
             has_place = OF_FILES.search(following) or OF_COLUMNS.search(following)
             if is_option or (has_place and not following.startswith("-") and shutil.which(value)):
                 raise click.UsageError(

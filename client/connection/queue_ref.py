@@ -15,8 +15,11 @@ log = logging.getLogger("penstock")
 
 
 def warn_of_stale_key(once: object, queue: str) -> None:
-    """Log that a request was skipped because its idempotency key was used for a queue that has been deleted."""
-    log.warning("nothing is sent, since the key %r was used before %s was deleted: use another key", once, queue)
+    """Log that a request was skipped because its idempotency key was used for another queue, or a deleted one."""
+    log.warning(
+        "nothing is sent to %s, since the key %r was used for another queue, or before this one was deleted: use "
+        "another key", queue, once,
+    )  # fmt: skip
 
 
 class QueueRef:

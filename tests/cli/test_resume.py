@@ -174,7 +174,7 @@ def test_results_and_long_outputs_are_kept_for_months():
 
 @pytest.mark.parametrize(
     "words",
-    ["--resume --dry-run -- rm {}", "--cwd --dry-run rm {}", "--resume --keep-output rm {}", "--resume -j2 rm {}",
+    ["--resume --dry-run -- rm {}", "--cwd --dry-run rm {}", "--resume --keep-output rm {}", "--resume --dryrun rm {}",
      "--resume rm {}", "--resume rm ./{}"],
 )  # fmt: skip
 def test_an_option_without_its_value_runs_nothing(words):
