@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from itertools import islice
 from typing import Any
 
 from msgpack import unpackb
 
+from ...common.errors import InvalidArgument, NotFound
 from ...protocol.headers import (
     AFTER,
     KEY,
@@ -37,6 +39,7 @@ from ..state.queue_info import dead_letter_name
 from ..state.state import State
 from .job_codes import code_of
 from .kept_messages import KeptOptions, Message, kept_arguments, kept_messages, stored_messages
+from .latest_parents import find_retried, list_latest_parents
 from .payload_reader import PayloadReader
 from .permissions import may_read_texts
 
@@ -86,6 +89,10 @@ def describe_job(state: State, queue: Queue, offset: int, now_ms: int, payloads:
         body, is_whole = kept_arguments(outcome, offset, payloads)
         if body is not None and is_whole:
             info |= {"size": len(body), "body": body if len(body) <= BODY_MAX else None}
+    if info["status"] in (JobStatus.DEAD, JobStatus.CANCELLED):
+        with suppress(InvalidArgument, NotFound):  # A retry would be refused, and would say why.
+            if find_retried(state, info["parents"]):
+                info["latest_parents"] = list_latest_parents(state, info["parents"])
     info["history"] = _history(info, record)
     # The times collected above are on the log's clock, and clients need wall-clock times.
     for times in (info, *info["history"]):

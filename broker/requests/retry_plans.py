@@ -6,6 +6,7 @@ or is about to do so in the same retry.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Iterator
 from functools import cache, partial
 from typing import Any
@@ -16,7 +17,8 @@ from ..commands.redrive import DeadLetters, letters_of
 from ..queues.queue import Queue
 from ..state.job_status import job_queue
 from ..state.state import State
-from .latest_parents import find_retried
+from .latest_parents import find_retried, list_latest_parents
+from .message_properties import Range
 from .payload_reader import ReadResult
 from .proposals import Args
 
@@ -28,7 +30,7 @@ def plan_retry(state: State, args: Args, *_: Any) -> ReadResult:
     """
     queue, runs, forgotten = job_queue(state, args["queue"]), list[list[int]](), None
     command = cmd.Retry(**args) if "offset" in args else cmd.RetryDead(**args)
-    for origin, count, is_stale in _classify(state, queue, letters_of(state, queue, command)):
+    for origin, count, is_stale in _put_parents_first(state, queue, letters_of(state, queue, command)):
         if is_stale and queue.outcomes.at(origin) is None:
             is_stale, forgotten = False, origin
         if runs and (runs[-1][0] + runs[-1][1], runs[-1][2]) == (origin, is_stale):
@@ -38,17 +40,29 @@ def plan_retry(state: State, args: Args, *_: Any) -> ReadResult:
     return ReadResult({"runs": runs if any(is_stale for _, _, is_stale in runs) else [], "forgotten": forgotten})
 
 
-def _classify(state: State, queue: Queue, letters: list[DeadLetters]) -> Iterator[tuple[int, int, bool]]:
-    """Yield the first job and the count of each group of dead letters, and whether its parents are out of date."""
+def _put_parents_first(state: State, queue: Queue, letters: list[DeadLetters]) -> Iterator[tuple[int, int, bool]]:
+    """Yield the first job and the count of each run. A parent's retry may have died later than the child."""
     has_changed = cache(partial(_has_changed, state, queue))
+    stale: dict[int, tuple[Range, ...] | None] = {}  # The parents of each dead job, if they are out of date.
     for some in letters:
         for extent, first, end in some.queue.extents.between(some.first, some.end):
             state.work += 1
             kept, origin = extent.properties or {}, some.origin + first - some.first
-            if not state.queues.deleted_parents(kept) and any(has_changed(*it) for it in kept.get("after", ())):
-                yield from ((at, 1, True) for at in range(origin, origin + end - first))
-            else:
-                yield origin, end - first, False
+            parents = tuple(map(tuple, kept.get("after", ())))
+            is_stale = not state.queues.deleted_parents(kept) and any(has_changed(*it) for it in parents)
+            stale |= dict.fromkeys(range(origin, origin + end - first), parents if is_stale else None)
+    ordered, moved = sorted(stale), set[int]()
+    examined = set[tuple[Range, ...] | None]([None])
+    for origin, own in stale.items():
+        for name, first, count in () if own in examined else list_latest_parents(state, own or ()):
+            among = ordered[bisect_left(ordered, first) : bisect_left(ordered, first + count)]
+            for parent in (it for it in among if name == queue.name and it not in moved):
+                moved.add(parent)
+                yield parent, 1, True
+        examined.add(own)
+        if origin not in moved:
+            moved.add(origin)
+            yield origin, 1, own is not None
 
 
 def _has_changed(state: State, own: Queue, name: str, first: int, count: int) -> bool:

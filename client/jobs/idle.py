@@ -181,11 +181,11 @@ def what_is_wrong(queue: str, offset: int) -> Steps[str]:
         queue, offset = found
         start, reasons = f"waits for job {queue}/{offset}, which ", (yield from explain(queue, offset))
     codes = {reason.code for reason in reasons}
-    if codes <= FOR_A_RANK or codes == {JobStatus.LEASED}:  # A pool holds an MPI job while it gathers the ranks.
+    if codes <= FOR_A_RANK or codes == {JobStatus.LEASED}:  # A pool holds a wide job while it gathers the ranks.
         job = yield from describe_job(queue, offset)
-        awaited = lending.AwaitedJob(queue, job.task, bool(job.needs.get("ranks")), JobStatus.LEASED in codes)
+        awaited = lending.AwaitedJob(queue, job.task, job.needs, JobStatus.LEASED in codes)
         if (why := lending.lend_rank(awaited)) is not None:
-            return why and f"{start}does not run: {why}"
+            return why and f"{start}has not started: {why}"
     why = yield from _describe_obstacle(queue, offset, reasons)
     return why and start + why
 

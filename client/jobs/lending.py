@@ -4,7 +4,7 @@ A running job that waits for other jobs may occupy the rank (worker slot) that t
 callback. It has a module of its own, so that they need not import the client for that.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
 
@@ -13,7 +13,7 @@ class AwaitedJob(NamedTuple):
 
     queue: str
     task: str | None
-    has_ranks: bool  # Whether the job itself asks for MPI ranks.
+    needs: Mapping[str, int]  # The needs that the job itself has, as in `JobDetails`.
     is_leased: bool
 
 

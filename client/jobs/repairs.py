@@ -92,9 +92,13 @@ class Repair:
             for job, request in zip(some, requests, strict=True):
                 self._check(job, info := request.body)
                 if info["status"] == JobStatus.DEAD:
-                    yield from self._add_dead(job, info["parents"])
-                    continue
-                self.needs[job] = [(*parents,) for parents in info["parents"]]
+                    self.dead.add(job)
+                    if info["properties"].get("on_failure") == "release":
+                        yield from self._put_after_parents(job, info["parents"])
+                        continue
+                # The parents of a dead job have succeeded, but their retries may have failed.
+                own = info.get("latest_parents", () if job in self.dead else info["parents"])
+                self.needs[job] = [(*parents,) for parents in own]
                 for parents in self.needs[job]:
                     ref = QueueRef.of_parent(parents[0], info.get(INCARNATIONS))
                     if (ref.name, ref.incarnation) not in self._queues:
@@ -115,9 +119,8 @@ class Repair:
                         )
             waiting.difference_update(some)
 
-    def _add_dead(self, job: Job, parents: Iterable[Range]) -> Steps[None]:
-        """Add a dead job. Its failed parents are not retried for its sake, but if they are retried, they come first."""
-        self.dead.add(job)
+    def _put_after_parents(self, job: Job, parents: Iterable[Range]) -> Steps[None]:
+        """Let the failed parents of a job that does not need them come first, if they are retried for other jobs."""
         self.needs[job] = [(*jobs, "earlier") for jobs in parents]
         for key in self.needs[job]:
             if key not in self.needs:

@@ -19,6 +19,7 @@ from typing import Any, Final
 from ...common.errors import InvalidArgument, NotFound, PenstockError, PermissionDenied, ProtocolError
 from ...protocol import wire
 from ...protocol.incarnations import INCARNATIONS
+from ...protocol.job_status import JobStatus
 from ...protocol.limits import RETRY_MAX
 from ..connection.operations import apply_to_spans, cut_spans
 from ..connection.steps import PARTS_ONCE, AllOf, Steps, once_each
@@ -108,6 +109,11 @@ def _rerun_each(
         with suppress(*[NotFound] * may_skip):  # Another client has just retried the job.
             body = yield from once_each(next(keys), rerun_batch({**args, "offset": offset}))
             retried.append((offset, 1, body["offset"]))
+    for _, _, new in retried[:1]:
+        (info,) = (yield Request("job_status", {"queue": args["queue"], "offsets": [new]})).body["jobs"]
+        if info["status"] == JobStatus.CANCELLED:
+            id = f"{args['queue']}/{new}"
+            log.warning("the retry %s is cancelled, since %s: retry it to repair the pipeline", id, info["reason"])
     return retried
 
 

@@ -29,7 +29,7 @@ from .submit import with_queue
 from .support import SCHEDULE
 
 OF_COMMAND = f"""--task {COMMAND} --args '{{"command": ["sh", "-c", "LINE"]}}'"""
-OF_TASK = """a dictionary with the arguments of one job, such as --args '{"x": 3}'. Add a schedule for each job"""
+OF_TASK = """one dictionary of arguments, such as --args '{"x": 3}'. For a task without parameters, pass {}"""
 
 log = logging.getLogger("penstock")
 

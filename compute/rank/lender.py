@@ -16,6 +16,7 @@ import threading
 from queue import SimpleQueue
 
 from ...client.jobs.lending import AwaitedJob
+from ...protocol.job_needs import Needs
 from ..loading.pool_code import VARIABLE as CODE_VARIABLE
 from ..loading.task_module import Tasks
 from ..protocol.pool_settings import PoolSettings, pool_command
@@ -23,9 +24,9 @@ from ..protocol.pool_settings import PoolSettings, pool_command
 IDLE_S = 5.0  # The extra pool exits after being idle for this long.
 GRACE_S = 7 * 86_400.0  # A very long grace period, so that a job that has started in the extra pool can finish.
 QUEUES_VARIABLE = "PENSTOCK_LENDER_QUEUES"  # This tells an extra pool all queues of the first pool.
-NO_MPI = (
-    "a job of the same pool is waiting for it, and cannot lend its rank if MPI is involved. If no rank becomes free, "
-    "start another pool, or pass the job as an argument to a later job instead of waiting"
+CANNOT_LEND = (
+    "a job of the same pool is waiting for it, and cannot lend its rank to MPI jobs or to jobs with larger needs. If "
+    "no ranks become free, start another pool, or pass the job as an argument to a later job instead of waiting"
 )
 
 log = logging.getLogger("penstock")
@@ -49,8 +50,10 @@ class Lender:
         if job.queue not in self._queues:
             return None
         meant = [it for it in self._tasks.values() if (it.name == job.task if job.task else it.queue == job.queue)]
-        if job.has_ranks or (meant and all(it.collective for it in meant)):
-            return NO_MPI
+        needs = [Needs(**job.needs), *(it._needs for it in meant)]
+        is_wide = any(it.ranks or it.cores > 1 for it in needs) or (meant and all(it.collective for it in meant))
+        if is_wide or (job.is_leased and any(it.gpus or it.memory_bytes for it in needs)):
+            return CANNOT_LEND
         if job.is_leased:
             return None
         self._wanted.put(job.queue)

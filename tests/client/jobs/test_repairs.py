@@ -171,3 +171,26 @@ def test_a_job_that_is_not_ready_does_not_hold_up_its_key(lab, first):
     lab.client.submit("keyed", 1, key="a")
     with lab.client.consumer("keyed") as consumer:
         assert consumer.receive(0).arguments == 1
+
+
+@pytest.mark.parametrize("way", ["queue", "last job"])
+def test_a_parent_whose_rerun_has_died_is_retried_before_its_child(lab, way):
+    parent = lab.client.submit("first", "parent")
+    lab.end("first")
+    child = lab.client.submit("first", "child", after=parent)
+    last = lab.client.submit("second", "last", after=child)
+    lab.end("first", is_good=False)
+    lab.run_again(parent)
+    lab.end("first", is_good=False)
+    lab.client.retry_dead("first") if way == "queue" else last.retry()
+    lab.end("first")
+    lab.end("first")
+    assert [lab.client.job_array(job.id).latest()[0].status() for job in (parent, child)] == ["done", "done"]
+
+
+def test_a_retry_warns_if_a_dead_rerun_of_its_parent_cancels_it(lab, caplog):
+    parent, jobs = lab.kill_mixed_jobs()
+    lab.run_again(parent)
+    lab.end("first", is_good=False)
+    assert jobs[1].retry().retry().status() == "waiting"
+    assert "retry it to repair the pipeline" in caplog.text

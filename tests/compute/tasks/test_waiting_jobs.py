@@ -7,14 +7,15 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.mpi
-def test_the_log_says_why_a_task_waits_for_an_mpi_job_of_its_own_pool(desk):
+@pytest.mark.parametrize("needs", ['ranks="all"', "cores=2"], ids=["mpi", "cores"])
+def test_the_log_says_why_a_task_waits_for_a_wide_job_of_its_own_pool(desk, needs):
     desk.write(
         "nested.py",
-        """
+        f"""
         from penstock import task
 
-        @task(queue=QUEUE, ranks="all")
-        def wide(comm):
+        @task(queue=QUEUE, {needs})
+        def wide(comm=None):
             return 1
 
         @task(queue=QUEUE)
@@ -25,7 +26,7 @@ def test_the_log_says_why_a_task_waits_for_an_mpi_job_of_its_own_pool(desk):
     desk.client.create_queue(desk.queue)
     log = desk.pool("--tasks=nested", "--ranks=2", "--grace=1s", "--cancel-grace=1s")
     job = desk.client.submit(desk.queue, {}, task="outer")
-    wait_until(lambda: "cannot lend its rank if MPI" in "".join(job.describe().lines) + log.read_text(), "it says why")
+    wait_until(lambda: "cannot lend its rank" in "".join(job.describe().lines) + log.read_text(), "it says why")
     job.cancel()
 
 

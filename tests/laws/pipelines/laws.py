@@ -1,6 +1,7 @@
 """The laws. Each takes a `Run` whose jobs have all ended, and yields its violations."""
 
 from collections import Counter
+from itertools import pairwise
 
 from .plan import SHAPES, flatten
 from .tasks import QUEUES, compute
@@ -53,10 +54,12 @@ def due(run):
 
 
 def keys(run):
-    """A job with a key starts after all calls of the key's previous job."""
+    """A job with a key starts after all calls of the key's earlier jobs, unless those wait for a parent or a time."""
     names = [name for name, step in run.steps.items() if step.kind == "keyed"]
-    if (calls := [name for name in run.calls if name in names]) != sorted(calls, key=names.index):
-        yield f"the jobs of one key ran as {calls}"
+    for earlier, later in pairwise(name for name in run.calls if name in names):
+        may_wait = run.parents[later] or run.steps[later].option == "due"
+        if names.index(earlier) > names.index(later) and not may_wait:
+            yield f"{earlier} has overtaken {later}"
 
 
 def bounded(run):

@@ -130,7 +130,8 @@ def _draw_step(seed: int, number: int, parts: dict) -> Step:
         kind,
         width,
         link=random.choice(links),
-        option=random.choice(("",) * 4 + ("priority", "tenant", "due", "ttl", "release")),
+        # Reuse compares a due time with the client's clock, which drifts away from the test broker's clock.
+        option=random.choice(("",) * 4 + ("priority", "tenant", "" if kind == "reused" else "due", "ttl", "release")),
         shape=random.choice([*SHAPES]),
         result_bytes=random.choice(sizes),
         argument_bytes=random.choice(sizes),
