@@ -46,7 +46,7 @@ from .overview import Overview, open_overview
 from .tables.holds import Hold, open_hold
 from .tables.rows import Leased, lease_of
 from .tables.table import Table, create_table
-from .tables.transaction import Transaction, answered
+from .tables.transaction import Transaction
 from .types.info import PoolInfo
 from .types.job_ids import parse_array_id, parse_id
 from .types.message_options import ArrayOptions, JobOptions
@@ -720,7 +720,7 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
         The result is `None` if no such request was carried out within the last 24 hours. The reply to a transaction has
         the keys `version`, `sums` and `offsets`.
         """
-        return self._run(answered(once))
+        return self._run(operations.answered(once))
 
     def hold(self, lease: Duration = "5s") -> Hold:
         """Return a `Hold`, a lease that the client renews in the background until you release it.

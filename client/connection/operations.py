@@ -310,6 +310,12 @@ def apply_to_spans(op: str, queue: str, spans: Iterable[Span], **args: Any) -> S
     return bodies
 
 
+def answered(once: str) -> Steps[dict[str, Any] | None]:
+    """Return the stored reply for this idempotency key, or None."""
+    answer: dict[str, Any] | None = (yield _request("answered", once=once)).body["answer"]
+    return answer
+
+
 def move(queue: str, target: str, limit: int | None) -> Steps[int]:
     bodies = yield from _in_parts("move", "moved", limit, queue=queue, target=target)
     return sum(int(body["moved"]) for body in bodies)

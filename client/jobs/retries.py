@@ -21,10 +21,9 @@ from ...protocol import wire
 from ...protocol.incarnations import INCARNATIONS
 from ...protocol.job_status import JobStatus
 from ...protocol.limits import RETRY_MAX
-from ..connection.operations import apply_to_spans, cut_spans
+from ..connection.operations import answered, apply_to_spans, cut_spans
 from ..connection.steps import PARTS_ONCE, AllOf, Steps, once_each
 from ..session.request import Request
-from ..tables.transaction import answered
 from ..types.checks import how_many
 from ..types.job_ids import Span, array_id
 from .reruns import rerun_batch

@@ -284,12 +284,6 @@ class BaseTransaction:
             raise InvalidArgument("this transaction is over", "start a new transaction")
 
 
-def answered(once: str) -> Steps[dict[str, Any] | None]:
-    """Return the stored reply for this idempotency key, or None."""
-    answer: dict[str, Any] | None = (yield Request("answered", {"once": ONCE.pack(once, "once")})).body["answer"]
-    return answer
-
-
 class Transaction(SyncMethods, BaseTransaction):
     """A set of changes that are applied atomically at the end of a `with` block. `Client.transaction` returns one.
 
