@@ -16,7 +16,7 @@ from ...common.errors import AlreadyExists, Closed, InvalidArgument, NotFound
 from ...protocol import wire
 from ...protocol.headers import ONLY_TASK
 from ...protocol.limits import DEMAND_MAX, ITEMS_MAX, RETRY_MAX, STATUSES_MAX
-from ...protocol.operations import NEWEST, OLDEST
+from ...protocol.operations import NEWEST, OLDEST, ONCE
 from ...protocol.queue_options import OPTIONS, QUEUE, changeable, is_same, option_named, option_text
 from ...protocol.refusal_texts import describe_unknown
 from ...protocol.version import DRAIN_PROTOCOL, PROTOCOLS
@@ -312,7 +312,7 @@ def apply_to_spans(op: str, queue: str, spans: Iterable[Span], **args: Any) -> S
 
 def answered(once: str) -> Steps[dict[str, Any] | None]:
     """Return the stored reply for this idempotency key, or None."""
-    answer: dict[str, Any] | None = (yield _request("answered", once=once)).body["answer"]
+    answer: dict[str, Any] | None = (yield _request("answered", once=ONCE.pack(once, "once"))).body["answer"]
     return answer
 
 

@@ -111,5 +111,5 @@ def test_errors_tell_beginners_what_to_do(broker, tmp_path, monkeypatch, capsys)
             said[line] = capsys.readouterr().err
     advice = {mistake: text for mistake, text in (COMMANDS | PYTHON).items() if text}
     assert {mistake: said[mistake] for mistake, text in advice.items() if text not in said[mistake]} == {}
-    assert len(said) == 60
+    assert len(said) == 61
     assert len(advice) >= 54

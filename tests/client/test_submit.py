@@ -67,6 +67,8 @@ class Queue:
                 return "ok", {"next": 99, "outcomes": rows}, wire.pack_payload(bodies)
             case "job_cancel":
                 return "ok", {"cancelled": args["count"]}, None
+            case "job_retry_plan":
+                return "ok", {"runs": [], "forgotten": None}, None
             case "job_retry":
                 return "ok", {"offset": 1000, "count": 2, "retried": [[args["offset"], 2, 1000]]}, None
             case "status":
