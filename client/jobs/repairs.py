@@ -61,13 +61,13 @@ class Repair:
         self.dead: set[Job] = set()
         self.needs: dict[Any, list[Any]] = {}
         self.chosen: set[Job] = set()
-        self._missing: dict[Range, str] = {}  # For each range, the id of a job that is no longer stored.
+        self._missing: dict[Range, list[str]] = {}  # The ids of the jobs in each range that are no longer stored.
         self._caller = caller
         self._queues: set[tuple[str, str | None]] = set()  # The queues of parents that are known to exist.
 
     def run(self, args: Mapping[str, Any]) -> Steps[list[Span]]:
         """Retry the jobs, parents first, and return the new last jobs. Only those get the `args` of `job_rerun`."""
-        for id in islice(self._missing.values(), 1):
+        for id, *_ in islice(self._missing.values(), 1):
             log.warning("the retry does not wait for job %s, which is no longer stored and may not have run", id)
         order, new = TopologicalSorter(self.needs), dict[int, int]()
         order.prepare()
@@ -109,14 +109,7 @@ class Repair:
                         self.needs[parents], missing = yield from _failed(parents, self.chosen)
                         self._missing |= {parents: missing} if missing else {}
                         waiting.update(it for it in self.needs[parents] if it not in self.needs)
-                    # Only a purge cancels a job without naming the parent.
-                    if parents in self._missing and (
-                        FROM_PARENTS in info["headers"] or info["reason"] == PARENT_FAILED
-                    ):
-                        raise InvalidArgument(
-                            f"the jobs need job {self._missing[parents]}, which has expired or was purged",
-                            f"{_UNCHANGED}; submit them again",
-                        )
+                    _check_missing(info, self._missing.get(parents, ()))
             waiting.difference_update(some)
 
     def _put_after_parents(self, job: Job, parents: Iterable[Range]) -> Steps[None]:
@@ -147,12 +140,22 @@ class Repair:
         return all(enough & rights_on(queue, map(Grant.parse, grants)) for grants in limits)
 
 
-def _failed(parents: Range, chosen: Container[Job]) -> Steps[tuple[list[Job], str]]:
+def _check_missing(info: Mapping[str, Any], missing: Sequence[str]) -> None:
+    """Raise InvalidArgument if a job needs the results of missing parents, or was cancelled because of one of them."""
+    # Only a purge cancels a job without naming the parent.
+    needs_all = FROM_PARENTS in info["headers"] or info["reason"] == PARENT_FAILED
+    for id in missing:
+        if needs_all or info["reason"].startswith(f"{PARENT_FAILED}: {id} "):
+            hint = f"{_UNCHANGED}; submit them again"
+            raise InvalidArgument(f"the jobs need job {id}, which has expired or was purged", hint)
+
+
+def _failed(parents: Range, chosen: Container[Job]) -> Steps[tuple[list[Job], list[str]]]:
     """Return the latest retries of the jobs in a range that have to run again. Raises an error if one cannot.
 
-    Also return the id of a job that is no longer stored, or "".
+    Also return the ids of the jobs that are no longer stored.
     """
-    (queue, at, count), offsets, found, missing = parents, list[int](), list[Job](), ""
+    (queue, at, count), offsets, found, missing = parents, list[int](), list[Job](), list[str]()
     try:
         while at < parents[1] + count:
             body = (yield Request("job_ranges", {"queue": queue, "offset": at, "count": parents[1] + count - at})).body
@@ -179,5 +182,5 @@ def _failed(parents: Range, chosen: Container[Job]) -> Steps[tuple[list[Job], st
                 if reason:
                     hint = f"{_UNCHANGED}; submit them again"
                     raise InvalidArgument(f"the jobs need job {id}, which has expired", hint)
-                missing = id
+                missing.append(id)
     return found, missing

@@ -68,7 +68,9 @@ def bounded(run):
         step = run.steps.get(name)
         if step is None or name in run.ever_dead or (run.broken and "batch" in step.kind):
             continue
-        if count > 1 + (name in run.hit) + (run.plan.event in ("kill", "stop", "broker")):
+        # Reuse takes no failed job, so a second submission has its own copy, which a retry of the queue also revives.
+        has_copy = run.plan.unique == "reuse" and name in run.ever_cancelled
+        if count > 1 + has_copy + (name in run.hit) + (run.plan.event in ("kill", "stop", "broker")):
             yield f"{name} was called {count} times"
 
 

@@ -40,7 +40,7 @@ class Run:
         }
         self.broken, self.victim = plan.choose_broken(), self.random.randrange(plan.stages)
         self.due_s = site.read_clock() + site.SOON_S
-        self.hit, self.done, self.ever_dead = set(), set(), {*self.broken}
+        self.hit, self.done, self.ever_cancelled, self.ever_dead = set(), set(), set(), {*self.broken}
         self.violations, self.refusal = {}, ""
 
     def play(self) -> dict[str, list[str]]:
@@ -169,5 +169,6 @@ class Run:
         outcomes = [outcome for jobs in self._arrays for outcome in jobs.latest().outcomes(60)]
         self.outcomes = dict(zip(self.steps, outcomes, strict=True))
         self.done |= {name for name, it in self.outcomes.items() if it.status == "done"}
+        self.ever_cancelled |= {name for name, it in self.outcomes.items() if it.status == "cancelled"}
         self.ever_dead |= {name for name, it in self.outcomes.items() if it.status == "dead"}
         self.violations = {law.__name__: found for law in chosen if (found := [*law(self)])} | self.violations

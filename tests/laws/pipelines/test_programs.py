@@ -9,7 +9,7 @@ from laws.stage import Setup, Stage
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", [*range(40), 10179, 20035, 20958])
 def test_a_generated_pipeline_obeys_the_laws(seed, tmp_path):
     assert play(draw(seed), tmp_path) == {}, f"repeat: python -m laws.command --subject pipelines --seed {seed}"
 
