@@ -18,8 +18,11 @@ def matches(line: str, wall: datetime) -> bool:
     return wall.minute in MINUTES[minute] and wall.hour in HOURS[hour] and (all if "*" in (day, weekday) else any)(days)
 
 
-def list_due_times(plan: Plan, end: datetime) -> Iterator[datetime]:
-    """Yield the due times. A fixed time runs once, if need be right after a gap. A star follows the wall clock."""
+def list_due_times(plan: Plan, end: datetime, catches_up: bool) -> Iterator[datetime]:
+    """Yield the due times. A fixed time runs once, if need be right after a gap. A star follows the wall clock.
+
+    The manual leaves open whether a line with a star `catches_up` on a time in a gap.
+    """
     if plan.every_hours:
         yield from (plan.start + timedelta(hours=plan.every_hours * count) for count in range(1, 200))
         return
@@ -29,13 +32,17 @@ def list_due_times(plan: Plan, end: datetime) -> Iterator[datetime]:
         before, wall = (moment.astimezone(zone).replace(tzinfo=None) for moment in (at - MINUTE, at))
         passed = [before + (count + 1) * MINUTE for count in range((wall - before) // MINUTE)]
         is_due = not wall.fold and any(matches(plan.cron, it) for it in passed)
-        if is_due if is_fixed else matches(plan.cron, wall):
+        if is_due if is_fixed else matches(plan.cron, wall) or (is_due and catches_up):
             yield at
 
 
 def play(plan: Plan) -> dict[str, list[str]]:
     """Play a plan, and return the first violation of the law."""
-    times = [*list_due_times(plan, plan.start + sum(minutes for _, minutes in plan.steps) * MINUTE)]
+    return _play(plan, catches_up=False) and _play(plan, catches_up=True)
+
+
+def _play(plan: Plan, catches_up: bool) -> dict[str, list[str]]:
+    times = [*list_due_times(plan, plan.start + sum(minutes for _, minutes in plan.steps) * MINUTE, catches_up)]
     with Broker(start=plan.start) as broker:
         client, version = broker.connect(), 0
         client.create_queue("q")

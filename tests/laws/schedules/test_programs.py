@@ -8,7 +8,7 @@ from laws.schedules.run import play
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", [*range(40), 20440])
 def test_a_generated_schedule_has_the_due_times_of_the_model(seed):
     assert play(draw(seed)) == {}, f"repeat: python -m laws.command --subject schedules --seed {seed}"
 
