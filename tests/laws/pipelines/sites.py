@@ -95,6 +95,6 @@ class RealSite:
 
     def _wait(self, is_over) -> bool:
         deadline = time.monotonic() + PATIENCE_S
-        while not is_over() and time.monotonic() < deadline:
+        while not (has_happened := is_over()) and time.monotonic() < deadline:
             self._stage.sleep(0.1)
-        return is_over()
+        return has_happened
