@@ -29,7 +29,6 @@ from ...protocol.users.addresses import ADDRESS_FILE
 from ..commands.state_machine import StateMachine
 from ..config import Config
 from ..node.node import Turn
-from ..node.outbox import Message
 from ..node.turn_context import Counters
 from ..replication.cluster_log import ClusterLog
 from ..requests.membership import explain_ignored_peers
@@ -183,10 +182,15 @@ class Daemon:
         node, peer_io = self.node, self.peer_io
         if peer_io is not None:
             peer_io.publish(turn)
-        early, late = (turn.replies, []) if turn.may_reply_first else ([], turn.replies)
-        lost = self._reply(early, turn) if early else []
+        lost, replies = [], turn.replies
+        if replies and turn.may_reply_first:
+            self._admit_clients(turn)
+            lost, replies = self.client_socket.send(replies), []
         self.store.commit(turn.writes)
-        lost += self._reply(late + node.writes_durable(), turn)
+        replies = replies + node.writes_durable()
+        if turn.greeted or self._client_access is not None or node.context.state.access.realm:
+            self._admit_clients(turn)
+        lost += self.client_socket.send(replies)
         if turn.revoked:
             self.client_socket.cut(turn.revoked)
         if turn.postponed:
@@ -199,8 +203,8 @@ class Daemon:
             self._reset(state_machine)
         return lost
 
-    def _reply(self, replies: list[Message], turn: Turn) -> list[bytes]:
-        """Prepare for what clients do after these replies, send them, and return the connections that are closed."""
+    def _admit_clients(self, turn: Turn) -> None:
+        """Prepare for what clients do as soon as they have their replies."""
         if self._client_access is None and self.node.context.state.access.realm:
             self._client_access = self._begin_with_users()
         if self._client_access is not None:
@@ -210,7 +214,6 @@ class Daemon:
             # Mark the hello as accepted before replying. That lifts the connection's size limit, and the client may
             # send a lot as soon as it has the reply.
             self.client_socket.greet(turn.greeted)
-        return self.client_socket.send(replies)
 
     def _begin_with_users(self) -> ClientAccess:
         """Enable authentication on a node that started without it and has found users in the log."""

@@ -298,15 +298,21 @@ class RequestHandler:
             context.counters.appended += 1
         elif type(command) is cmd.Rerun:
             context.counters.appended += command.append[1]
-            answer = note_older_parent(context.state, command, answer)
         elif type(command) is cmd.Ack or type(command) is cmd.Complete:
             context.counters.acked += sum([count for _, count in command.ranges])
         elif request.op in STORING:
             self._note_room(session, request.op, args, answer.status)
         elif operation.effect.access:
             self._after_access_change(command)
-        if once and "repeated" in answer.body:
-            return mark_deleted(context.state, command, answer, find_first_ms(context.state, session.user, once))
+        return self._annotate(answer, command, session, once) if once or type(command) is cmd.Rerun else answer
+
+    def _annotate(self, answer: Answer, command: cmd.Command, session: Session, once: str) -> Answer:
+        """Add what a client should warn of. The stored reply stays as earlier releases would store it."""
+        state = self.context.state
+        if answer.status == "ok" and type(command) is cmd.Rerun:
+            return note_older_parent(state, command, answer)
+        if "repeated" in answer.body:
+            return mark_deleted(state, command, answer, find_first_ms(state, session.user, once))
         return answer
 
     def _free_ids(self, args: Args) -> None:

@@ -28,7 +28,6 @@ from .other_words import understood
 from .output import note, warn
 from .placed_arguments import check_order, placed
 from .repeated_options import settle_repeats
-from .swallowed_words import refuse_swallowed_dry_run
 
 if TYPE_CHECKING:
     from ...client import Client
@@ -297,7 +296,10 @@ class Command(click.Command):
                     formatter.write_dl(records)
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        refuse_swallowed_dry_run(ctx, args)
+        if "--dry-run" in args:
+            from .swallowed_words import refuse_swallowed_dry_run  # Imported late to keep startup fast.
+
+            refuse_swallowed_dry_run(ctx, args)
         words = placed(self, ctx, args)
         try:
             rest = super().parse_args(ctx, [*words])

@@ -35,7 +35,7 @@ def find_taken_words(ctx: click.Context, words: Sequence[str]) -> Iterator[Taken
 
 def refuse_swallowed_dry_run(ctx: click.Context, words: Sequence[str]) -> None:
     """Raise UsageError if an option would take --dry-run as its value, because the command would then really run."""
-    if DRY_RUN in words and DRY_RUN in list_options(ctx) and not ctx.resilient_parsing:
+    if DRY_RUN in list_options(ctx) and not ctx.resilient_parsing:
         for taken in find_taken_words(ctx, words):
             if taken.value == DRY_RUN:
                 raise click.UsageError(f"{taken.option} needs a value: write {taken.option} VALUE {DRY_RUN}", ctx)

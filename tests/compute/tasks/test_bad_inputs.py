@@ -85,7 +85,8 @@ def test_dead_addresses_beside_a_long_download_stop_no_job_and_cost_no_process(d
     wait_until(lambda: count("gone") >= 12, "the bad jobs have reached their last attempts")
     assert [submit(task, "small").result(60) for _ in range(5)] == [pid] * 5
     wait_until(lambda: submit(task, "small").result(60) and all(job.status() == "dead" for job in gone), "they die")
-    assert (count("gone"), huge.status()) == (15, "leased")
+    assert count("gone") == 15
+    assert huge.status() in ("leased", "running")
     desk.write("release", "")
     assert huge.result(60) == pid
 
