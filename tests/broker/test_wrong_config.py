@@ -77,7 +77,7 @@ def test_the_catalogue_knows_every_key_of_every_section() -> None:
     for kind, (_, keys) in IN_LISTS.items():
         assert set(keys) == keys_of(kind), kind
     assert {section.name for section in dataclasses.fields(Config)} == {
-        *(kind.__name__.lower() for kind in WRONG), "compute", "notify",
+        *(kind.__name__.lower() for kind in WRONG), "compute", "notify", "queues", "topics",
     }  # fmt: skip
     assert len(CASES) > 150
 
