@@ -46,7 +46,7 @@ ARGS: dict[str, dict[str, Any]] = {
     "job_forget": {"queue": "leased"},
     "job_rerun": {"queue": "leased", "offset": 2},
     "job_retry": {"queue": "leased", "offset": 1},
-    "job_retry_plan": {"queue": "leased", "offset": 1},
+    "job_retry_plan": {"queue": "leased", "offset": 1, "count": 2},
     "restore": {"queue": "r", "first": 0, "end": 1, "messages": [[0, 1, 0, "", None, 0, 0, 0, {}, {}]]},
     "key_add": {"kind": "token", "name": "new"},
     "key_remove": {"public": b"x" * 32},
