@@ -56,7 +56,7 @@ def test_the_ten_commonest_requests_work_as_they_stand_there(url: str, tmp_path:
     (tmp_path / "key").write_text(f"Authorization: Bearer {KEY}\n")
     consoles = [block for block in blocks(PAGE) if block.language == "console" and block.is_run]
     *requests, (stream, shown_event) = [example for block in consoles for example in transcript(block)]
-    assert len(requests) == 9
+    assert len(requests) == 10
     variables = os.environ | {"U": url, "TOKEN": "", "no_proxy": "*"}
     answers = []
     for command, shown in requests:
@@ -67,9 +67,9 @@ def test_the_ten_commonest_requests_work_as_they_stand_there(url: str, tmp_path:
         answers.append(json.loads(done.stdout))
         if "/pull" in command:
             variables["TOKEN"] = answers[-1]["items"][0]["lease_token"]
-    assert answers[1]["value"] == {"done": True}
-    assert [item["text"] for item in answers[6]["items"]] == ["Dear Ana", "one", "two"]
-    assert answers[7] == {"refused": {}}
+    assert answers[0]["value"] == answers[2]["value"] == {"done": True}
+    assert [item["text"] for item in answers[7]["items"]] == ["Dear Ana", "one", "two"]
+    assert answers[8] == {"refused": {}}
 
     with subprocess.Popen(
         f"exec {stream}", shell=True, cwd=tmp_path, env=variables, stdout=-1, stderr=-3, text=True
