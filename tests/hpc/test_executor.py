@@ -72,7 +72,17 @@ def runs(site):
 def until_all_is_free(site):
     wait_until(lambda: not jobs(site), "Slurm to have no jobs")
     line = "pgrep -af '[p]enstock|[h]ydra'"
-    wait_until(lambda: not any(site.run(host, line).stdout for host in ("head", "n1", "n2")), "all processes to exit")
+    left = {}
+
+    def have_exited():
+        left.update({host: site.run(host, line).stdout for host in ("head", "n1", "n2")})
+        return not any(left.values())
+
+    try:
+        wait_until(have_exited, "all processes to exit")
+    except AssertionError as error:
+        error.add_note(f"These processes are left: {left}")
+        raise
 
 
 def test_one_script_runs_on_a_laptop_in_a_batch_job_and_from_the_login_node(guest):
