@@ -98,13 +98,14 @@ def test_last_attempts_wait_for_a_new_process_while_a_broken_worker_takes_other_
     submit("coroutine", "huge")
     wait_until(lambda: count("huge"), "the long job runs")
     submit("once", "breaks").wait(60)
-    jobs = []
-    for name in ("first", "second"):
-        jobs.append(submit("coroutine", name))
-        wait_until(lambda name=name: count(name) == 4, "the job has reached its last attempt")
+    jobs = [submit("coroutine", "first")]
+    wait_until(lambda: (info := jobs[0].describe()).failures == 4 and info.status == "leased", "its last attempt waits")
+    # A process in doubt gets only a few retries, so the number of calls of the later jobs depends on the timing.
+    jobs.append(submit("coroutine", "second"))
+    wait_until(lambda: count("second"), "a later job has overtaken the last attempt")
     jobs += [submit("once", "single"), submit("coroutine", "third")]
     wait_until(lambda: count("third"), "a later job has overtaken the job with one attempt")
-    assert count("single") == 0
+    assert (count("first"), count("single")) == (4, 0)
     desk.write("release", "")
     assert pid not in [job.result(60) for job in jobs]
 
