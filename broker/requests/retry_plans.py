@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from functools import cache, partial
 from typing import Any
 
+from ...common.errors import InvalidArgument
 from ...peers import commands as cmd
 from ...protocol.job_status import JobStatus
 from ..commands.redrive import DeadLetters, letters_of
@@ -54,7 +55,7 @@ def _put_parents_first(state: State, queue: Queue, letters: list[DeadLetters]) -
     ordered, moved = sorted(stale), set[int]()
     examined = set[tuple[Range, ...] | None]([None])
     for origin, own in stale.items():
-        for name, first, count in () if own in examined else list_latest_parents(state, own or ()):
+        for name, first, count in () if own in examined else _list_new_parents(state, own or ()):
             among = ordered[bisect_left(ordered, first) : bisect_left(ordered, first + count)]
             for parent in (it for it in among if name == queue.name and it not in moved):
                 moved.add(parent)
@@ -63,6 +64,13 @@ def _put_parents_first(state: State, queue: Queue, letters: list[DeadLetters]) -
         if origin not in moved:
             moved.add(origin)
             yield origin, 1, own is not None
+
+
+def _list_new_parents(state: State, parents: tuple[Range, ...]) -> tuple[Range, ...]:
+    try:
+        return list_latest_parents(state, parents)
+    except InvalidArgument:  # The job stays in the plan, and `job_rerun` reports this error.
+        return ()
 
 
 def _has_changed(state: State, own: Queue, name: str, first: int, count: int) -> bool:

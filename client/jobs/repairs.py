@@ -17,6 +17,7 @@ from ...protocol.access import MANAGE, PUSH, Grant, rights_on
 from ...protocol.headers import FROM_PARENTS
 from ...protocol.incarnations import INCARNATIONS
 from ...protocol.job_status import PARENT_FAILED, UNFINISHED, JobStatus
+from ...protocol.refusal_texts import parse_cause
 from ..connection.queue_ref import QueueRef
 from ..connection.steps import AllOf, Steps
 from ..session.request import Request
@@ -146,7 +147,7 @@ def _check_missing(info: Mapping[str, Any], missing: Sequence[str]) -> None:
     # Only a purge cancels a job without naming the parent.
     needs_all = FROM_PARENTS in info["headers"] or info["reason"] == PARENT_FAILED
     for id in missing:
-        if needs_all or info["reason"].startswith(f"{PARENT_FAILED}: {id} "):
+        if needs_all or parse_cause(info["reason"]) == id:
             hint = f"{_UNCHANGED}; submit them again"
             raise InvalidArgument(f"the jobs need job {id}, which has expired or was purged", hint)
 

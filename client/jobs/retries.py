@@ -1,4 +1,4 @@
-"""Retries dead jobs. Every way of doing so ends in `retry_part`.
+"""Retries dead jobs, for Python, the command line, HTTP and the console.
 
 The broker moves dead letters in bulk, but those jobs keep their old parents. So the client first asks for a plan, which
 names the jobs whose parents have run again. Each of them is retried with `job_rerun`, which takes the latest retries.
@@ -21,15 +21,16 @@ from ...protocol import wire
 from ...protocol.incarnations import INCARNATIONS
 from ...protocol.job_status import JobStatus
 from ...protocol.limits import RETRY_MAX
-from ..connection.operations import answered, apply_to_spans, cut_spans
+from ..connection.operations import answered, apply_to_spans, ask, cut_spans
 from ..connection.steps import PARTS_ONCE, AllOf, Steps, once_each
 from ..session.request import Request
 from ..types.checks import how_many
-from ..types.job_ids import Span, array_id
+from ..types.job_ids import Span, array_id, spans_of
 from .reruns import rerun_batch
 
 TOLD_MAX: Final = 10  # The most retried jobs whose children are looked up for a warning.
 Retried = tuple[int | None, int, int]  # The first dead job if it is known, the count, and the first new job.
+Run = tuple[int, int, bool]  # The first dead job, the count, and whether the jobs need `job_rerun`.
 
 log = logging.getLogger("penstock")
 
@@ -39,16 +40,20 @@ def retry_jobs(queue: str, spans: Iterable[Span], fresh: bool = False, tells: bo
     spans, plans, retried = [*spans], [], list[Retried]()
     with suppress(ProtocolError):  # A broker before 0.9.0 has no plans.
         plans = yield from apply_to_spans("job_retry_plan", queue, spans)
-    if not any(plan["runs"] for plan in plans):  # These requests can share commits.
-        bodies = yield from apply_to_spans("job_retry", queue, spans, **_fresh_args(fresh))
-        return (yield from conclude(queue, [it for body in bodies for it in body["retried"]], tells))
+    if not any(plan["runs"] or plan["forgotten"] is not None for plan in plans):  # These requests can share commits.
+        return (yield from conclude(queue, (yield from _move_letters(queue, spans, fresh)), tells))
     for first, count in cut_spans(spans, RETRY_MAX):
-        try:
-            retried += yield from retry_part("job_retry", {"queue": queue, "offset": first, "count": count}, fresh)
-        except (InvalidArgument, NotFound):  # The broker skips a job that is not dead, unless it is named alone.
-            if count > 1:
-                raise
+        args = {"queue": queue, "offset": first, "count": count}
+        if runs := (yield from _plan("job_retry", args)):
+            retried += yield from _follow_plan("job_retry", args | _fresh_args(fresh), runs, itertools.repeat(None))
+        else:
+            retried += yield from _move_letters(queue, [(first, count)], fresh)
     return (yield from conclude(queue, retried, tells))
+
+
+def _move_letters(queue: str, spans: Iterable[Span], fresh: bool) -> Steps[list[Retried]]:
+    bodies = yield from apply_to_spans("job_retry", queue, spans, **_fresh_args(fresh))
+    return [it for body in bodies for it in body["retried"]]
 
 
 def retry_dead(queue: str, limit: int | None, fresh: bool = False, once: str | None = None) -> Steps[list[Span]]:
@@ -85,38 +90,45 @@ def retry_part(op: str, args: Mapping[str, Any], fresh: bool, once: str | None =
         return _list_retried((yield from _send(op, plain, once)))
     if not runs and left.get("limit"):  # An interrupted call has left only jobs that need no plan.
         runs = [(0, left["limit"], False)]
-    # A range skips jobs that are no longer dead. With a key, a skipped step would leave a gap in the stored replies.
-    may_skip = not once and ("limit" in args or args.get("count", 1) > 1)
     keys = (prefix and f"{prefix}/{number}" for number in itertools.count(len(done)))
-    same = {name: value for name, value in plain.items() if name not in ("offset", "count", "limit")}
-    for first, count, is_stale in runs:
-        if is_stale:
-            retried += yield from _rerun_each(same, range(first, first + count), keys, may_skip)
-        else:
-            some = {"limit": count} if "limit" in args else {"offset": first, "count": count}
-            retried += _list_retried((yield from _send(op, same | some, next(keys))))
+    # With a key, a skipped step would leave a gap in the stored replies.
+    may_skip = not once and ("limit" in args or args.get("count", 1) > 1)
+    retried += yield from _follow_plan(op, plain, runs, keys, may_skip)
     if once:
         yield Request("transact", {"once": once}, wire.pack_payload([]))
     return retried
 
 
-def _rerun_each(
-    args: Mapping[str, Any], offsets: range, keys: Iterator[str | None], may_skip: bool
+def _follow_plan(
+    op: str, args: Mapping[str, Any], runs: Iterable[Run], keys: Iterator[str | None], may_skip: bool = True
 ) -> Steps[list[Retried]]:
-    retried: list[Retried] = []
-    for offset in offsets:
-        with suppress(*[NotFound] * may_skip):  # Another client has just retried the job.
-            body = yield from once_each(next(keys), rerun_batch({**args, "offset": offset}))
-            retried.append((offset, 1, body["offset"]))
-    for _, _, new in retried[:1]:
-        (info,) = (yield Request("job_status", {"queue": args["queue"], "offsets": [new]})).body["jobs"]
-        if info["status"] == JobStatus.CANCELLED:
-            id = f"{args['queue']}/{new}"
-            log.warning("the retry %s is cancelled, since %s: retry it to repair the pipeline", id, info["reason"])
+    """Retry the jobs of a plan in its order. If `may_skip`, ignore the jobs that another client has just retried."""
+    same = {name: value for name, value in args.items() if name not in ("offset", "count", "limit")}
+    retried, reruns = list[Retried](), list[int]()
+    for first, count, is_stale in runs:
+        if not is_stale:
+            some = {"limit": count} if "limit" in args else {"offset": first, "count": count}
+            with suppress(*[NotFound] * may_skip):
+                retried += _list_retried((yield from _send(op, same | some, next(keys))))
+            continue
+        for offset in range(first, first + count):
+            with suppress(*[NotFound] * may_skip):
+                body = yield from once_each(next(keys), rerun_batch({**same, "offset": offset}))
+                retried.append((offset, 1, body["offset"]))
+                reruns.append(body["offset"])
+    if reruns:
+        yield from _warn_if_cancelled(args["queue"], reruns)
     return retried
 
 
-def _plan(op: str, args: Mapping[str, Any]) -> Steps[list[tuple[int, int, bool]]]:
+def _warn_if_cancelled(queue: str, offsets: list[int]) -> Steps[None]:
+    jobs = (yield Request("job_status", {"queue": queue, "offsets": offsets})).body["jobs"]
+    if cancelled := [it for it in jobs if it["status"] == JobStatus.CANCELLED]:
+        id = array_id(queue, spans_of([it["offset"] for it in cancelled]))
+        log.warning("the retry %s is cancelled, since %s: retry it to repair the pipeline", id, cancelled[0]["reason"])
+
+
+def _plan(op: str, args: Mapping[str, Any]) -> Steps[list[Run]]:
     try:
         plan = (yield Request(f"{op}_plan", {**args})).body
     # The broker is older than 0.9.0, or the retry itself will report what is wrong.
@@ -139,9 +151,7 @@ def _read_steps(prefix: str) -> Steps[list[dict[str, Any]]]:
 
 
 def _send(op: str, args: Mapping[str, Any], once: str | None) -> Steps[Mapping[str, Any]]:
-    body: Mapping[str, Any] = (yield Request(op, {**args, "once": once} if once else {**args})).body
-    if body.get("differs"):
-        raise InvalidArgument(f"the id {once!r} was used for another request", "use a different id for each request")
+    body: Mapping[str, Any] = yield from once_each(once, ask(op, **args))
     return body
 
 

@@ -606,6 +606,22 @@ def test_an_id_leads_only_its_submitter_to_the_job(office: Office) -> None:
 
 
 @pytest.mark.parametrize("restarts", [False, True])
+def test_the_plan_of_a_retry_needs_the_rights_of_the_retry(office: Office, restarts: bool) -> None:
+    pia, lea = office["pia"], office["lea"]
+    pia.append("q", b"parent")
+    lea.do("complete", wire.pack_payload([b"1"]), lease=lea.pull("q").ok["lease"], ranges=[[0, 1]])
+    assert pia.do("append", wire.pack_payload([b"child"]), queue="q", count=1, after=[["q", 0, 1]]).ok
+    lea.do("reject", lease=lea.pull("q").ok["lease"], ranges=[[1, 1]])
+    assert pia.do("job_rerun", queue="q", offset=0).ok
+    if restarts:
+        office.restart(clean=True)
+    for user, op, args in [("pia", "job_retry_plan", {"offset": 1}), ("admin", "job_retry_dead_plan", {})]:
+        assert office[user].do(op, queue="q", **args).ok["runs"] == ((1, 1, True),)
+        for other in ("paul", "lea", "mona"):
+            assert denied(office[other].do(op, queue="q", **args))
+
+
+@pytest.mark.parametrize("restarts", [False, True])
 def test_a_retried_or_moved_job_still_belongs_to_its_submitter(office: Office, restarts: bool) -> None:
     """22, also when the submitters lie on disk"""
     pia, lea = office["pia"], office["lea"]

@@ -12,12 +12,13 @@ from penstock.broker.requests import payload_reader
 from penstock.broker.requests.payload import bounds_of, thin_payload
 from penstock.broker.storage.store import Store
 from penstock.peers.entry import CorruptEntry
-from penstock.protocol.headers import ARGUMENTS, OPTIONS
+from penstock.protocol.headers import AFTER, ARGUMENTS, OPTIONS
 from penstock.protocol.wire import pack_payload
 
 BODIES = [b"%04d" % number * 625 for number in range(20)]
 REST = [[0, 7], [8, 12]]  # All messages but the survivor.
 HOUR_MS = 3_600_000
+PARENTS = [["other", 0, 1]]
 
 
 def start(world):
@@ -288,3 +289,23 @@ def test_rule_25_a_thinned_copy_is_admitted_only_after_a_checkpoint_that_is_as_n
     assert client.world.turn().writes.checkpoint is not None
     assert own.admits_copy(1, applied)
     assert not own.admits_copy(1, applied + 1)
+
+
+@pytest.mark.parametrize("is_restarted", [False, True])
+def test_a_job_that_its_parent_has_cancelled_keeps_its_due_time(client, is_restarted):
+    client.append("other", b"parent")
+    payload = pack_payload(BODIES, [{AFTER: PARENTS}] * 20)
+    assert client.do("append", payload, queue="jobs", count=20, after=PARENTS, delay_ms=HOUR_MS).ok
+    client.do("reject", lease=client.pull("other").ok["lease"], ranges=[[0, 1]])
+    client.world.advance(1000)
+    for first, count in REST:
+        client.do("job_forget", queue="jobs", offset=first, count=count)
+    settle(client)
+    if is_restarted:
+        client.world.restart(clean=True)
+        client = Client(client.world, "later")
+    client.do("job_retry", queue="other", offset=0)
+    client.do("complete", pack_payload([b"result"]), lease=client.pull("other").ok["lease"], ranges=[[1, 1]])
+    again = client.do("job_rerun", queue="jobs", offset=7).ok["offset"]
+    client.world.advance(1000)
+    assert client.do("job_status", queue="jobs", offsets=[again]).ok["jobs"][0]["status"] == "delayed"

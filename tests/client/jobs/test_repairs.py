@@ -3,6 +3,7 @@
 import pytest
 
 import penstock
+from penstock.broker.requests import latest_parents
 from penstock.client.jobs import retries
 from penstock.testing import Broker
 
@@ -194,3 +195,38 @@ def test_a_retry_warns_if_a_dead_rerun_of_its_parent_cancels_it(lab, caplog):
     lab.end("first", is_good=False)
     assert jobs[1].retry().retry().status() == "waiting"
     assert "retry it to repair the pipeline" in caplog.text
+
+
+def test_the_warning_about_a_cancelled_retry_covers_every_job(lab, caplog):
+    parents = lab.client.submit_many("first", range(2))
+    lab.end("first")
+    for parent in parents:
+        lab.client.submit("second", 0, after=parent)
+    lab.end("second", is_good=False)
+    for parent, is_good in zip(parents, (True, False), strict=True):
+        lab.run_again(parent)
+        lab.end("first", is_good)
+    assert [job.status() for job in lab.client.retry_dead("second")] == ["queued", "cancelled"]
+    assert "the retry second/3 is cancelled" in caplog.text
+
+
+def test_a_forgotten_job_that_keeps_its_old_parent_causes_a_warning(lab, caplog):
+    parent, jobs = lab.kill_mixed_jobs()
+    lab.run_again(parent)
+    jobs[1].forget()
+    assert len(lab.client.retry_dead("second")) == 4
+    assert f"job {jobs[1].id} was forgotten" in caplog.text
+
+
+@pytest.mark.parametrize("way", ["queue", "array", "job"])
+def test_a_retry_that_cannot_name_all_new_parents_is_refused(lab, monkeypatch, way):
+    monkeypatch.setattr(latest_parents, "PARENTS_MAX", 2)
+    parents = lab.client.submit_many("first", range(3))
+    lab.end("first")
+    job = lab.client.submit("second", 0, after=parents)
+    lab.end("second", is_good=False)
+    lab.run_again(parents[1])
+    ways = {"queue": lambda: lab.client.retry_dead("second"), "array": lab.client.job_array(job.id).retry}
+    with pytest.raises(penstock.InvalidArgument, match="more than 2 ranges"):
+        ways.get(way, job.retry)()
+    assert lab.client.describe("second").unfinished == 0

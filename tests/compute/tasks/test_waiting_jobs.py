@@ -30,6 +30,45 @@ def test_the_log_says_why_a_task_waits_for_a_wide_job_of_its_own_pool(desk, need
     job.cancel()
 
 
+def test_tasks_that_wait_for_each_other_across_three_queues_need_only_one_rank(desk):
+    desk.write(
+        "nested.py",
+        """
+        from penstock import task
+
+        @task(queue=QUEUE + "-inner")
+        def inner():
+            return 1
+
+        @task(queue=QUEUE + "-middle")
+        def middle():
+            return inner.enqueue().result() + 1
+
+        @task(queue=QUEUE)
+        def outer():
+            return middle.enqueue().result() + 1
+        """,
+    )
+    others = [f"{desk.queue}-{name}" for name in ("middle", "inner")]
+    for queue in (desk.queue, *others):
+        desk.client.create_queue(queue)
+    desk.pool("--tasks=nested", "--ranks=1", *(f"--queue={queue}" for queue in others))
+    assert desk.client.submit(desk.queue, {}, task="outer").result(60) == 3
+
+
+def test_a_schedule_warns_of_arguments_that_a_task_cannot_take(desk, caplog):
+    desk.write("report.py", "from penstock import task\n\n@task(queue=QUEUE)\ndef report(day):\n    return day\n")
+    desk.client.create_queue(desk.queue)
+    desk.pool("--tasks=report", "--ranks=1")
+    wait_until(lambda: any(desk.queue in pool.queues for pool in desk.client.pools()), "the pool is connected")
+    desk.client.schedules.add(desk.queue, desk.queue, {"day": 3}, every="1d")
+    assert caplog.text == ""
+    assert desk.client.schedules.run(desk.queue).result(60) == 3
+    desk.client.schedules.add(desk.queue, desk.queue, [3], every="1d", replace=True)
+    assert "one dictionary of arguments" in caplog.text
+    desk.client.schedules.remove(desk.queue)
+
+
 def test_a_schedule_warns_of_arguments_that_the_pool_cannot_run(desk, caplog):
     def add(*arguments, **options):
         caplog.clear()
