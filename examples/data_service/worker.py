@@ -24,8 +24,8 @@ READS, WRITES = "data.reads", "data.writes"  # The names of the queues, which al
 LEASE = "10s"
 IDLE = "1s"
 READS_MAX = 10  # The maximum number of reads that a worker receives at once.
+CHANGES_MAX = 999  # A transaction has at most 1,000 rows, and the lock is one of them.
 TOO_MUCH = {  # Error messages for transactions that exceed a limit of the broker.
-    penstock.LimitReached: "a statement makes at most 999 changes",  # The lock counts as a row too.
     penstock.TooLarge: "the changed rows are too large together",
     penstock.QueueFull: "there is no room for more rows",
 }
@@ -100,6 +100,8 @@ def carry_out_writes(client: penstock.Client, database: Database, lock: penstock
             # If the lease is lost, the job was cancelled or will be delivered again.
             with suppress(penstock.LeaseLost), refusing(job):
                 found, changed = database.write(**job.arguments)
+                if len(changed) > CHANGES_MAX:
+                    raise Refused(413, f"a statement makes at most {CHANGES_MAX} changes")
                 with client.transaction() as t:
                     t.expect(lock)
                     for key, row in changed.items():

@@ -14,7 +14,6 @@ def test_a_generated_pipeline_obeys_the_laws(seed, tmp_path):
     assert play(draw(seed), tmp_path) == {}, f"repeat: python -m laws.command --subject pipelines --seed {seed}"
 
 
-@pytest.mark.mpi
 @pytest.mark.long_except("pipeline", "futures")
 @pytest.mark.parametrize("story", ["pipeline", "two_queues", "array", "futures"])
 def test_a_pipeline_obeys_the_laws_with_real_processes(story, tmp_path):
