@@ -102,6 +102,8 @@ class Run:
         if self.plan.event == "expire" and step is self.plan.graph[self.victim]:
             options |= {"ttl": 0.05, "due": max(self.due_s, self.site.read_clock() + self.site.SOON_S)}
         unique = {"once": {"once": step.name}, "id": {"ids": step.names, "if_exists": "return"}}
+        if step.kind == "outer":  # This task has no `reuse`, so a second submission would rightly call it again.
+            unique["reuse"] = unique["id"]
         return options | unique.get(self.plan.unique, {})
 
     def _let_event_happen(self) -> None:
