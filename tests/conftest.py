@@ -42,6 +42,7 @@ MAY_SKIP = {
     "test_an_attempt_can_call_another_interpreter": "InterpreterPoolExecutor needs Python 3.14",
     "test_a_group_works_through_a_year": NO_HISTORY,
     "test_a_cluster_is_upgraded_node_by_node_under_load": NO_HISTORY,
+    "test_a_cluster_of_two_releases_survives_the_death_of_each_primary": NO_HISTORY,
     "test_new_commands_and_fields_are_known_to_need_a_new_protocol": NO_HISTORY,
     "test_a_release_with_the_same_disk_format_goes_on_with_the_data": NO_HISTORY,
     "test_only_new_calls_run_in_a_study_that_a_release_writes_with_this_python": NO_HISTORY,

@@ -95,6 +95,27 @@ def cluster(old: OldRelease) -> Iterator[MixedCluster]:
         yield cluster
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("old", [LAST], indirect=True)
+def test_a_cluster_of_two_releases_survives_the_death_of_each_primary(cluster: MixedCluster) -> None:
+    with Workers(cluster) as workers:
+        make_queues(cluster.endpoint)
+        for role, name in (*OLD_CLIENTS, *NEW_CLIENTS):
+            workers.start(role, name)
+        for upgraded in NODES[:2]:
+            cluster.replace(upgraded, PENSTOCK)
+            for node in (upgraded, NODES[-1]):
+                cluster.lead(node)
+                progress(workers, STEP)
+                cluster.kill(node)
+                cluster.primary(other_than=node)
+                progress(workers, STEP)
+                cluster.start(node)
+                cluster.whole()
+        end(workers, "failovers between releases")
+    cluster.alike()
+
+
 @pytest.mark.long_except(LAST)
 def test_a_cluster_is_upgraded_node_by_node_under_load(
     cluster: MixedCluster, old: OldRelease, monkeypatch: pytest.MonkeyPatch
