@@ -26,6 +26,7 @@ from ..connection.steps import PARTS_ONCE, AllOf, Steps, once_each
 from ..session.request import Request
 from ..types.checks import how_many
 from ..types.job_ids import Span, array_id, spans_of
+from .repairs import AT_ONCE
 from .reruns import rerun_batch
 
 TOLD_MAX: Final = 10  # The most retried jobs whose children are looked up for a warning.
@@ -118,6 +119,7 @@ def _follow_plan(
                 reruns.append(body["offset"])
     if reruns:
         yield from _warn_if_cancelled(args["queue"], reruns)
+        yield from _warn_of_old_steps(args["queue"], reruns)
     return retried
 
 
@@ -126,6 +128,22 @@ def _warn_if_cancelled(queue: str, offsets: list[int]) -> Steps[None]:
     if cancelled := [it for it in jobs if it["status"] == JobStatus.CANCELLED]:
         id = array_id(queue, spans_of([it["offset"] for it in cancelled]))
         log.warning("the retry %s is cancelled, since %s: retry it to repair the pipeline", id, cancelled[0]["reason"])
+
+
+def _warn_of_old_steps(queue: str, offsets: list[int]) -> Steps[None]:
+    """Warn if jobs with new parents have kept saved values. Dropping those would repeat the side effects of steps."""
+    found: list[int] = []
+    for at in range(0, len(offsets), AT_ONCE):
+        requests = [Request("job_info", {"queue": queue, "offset": offset}) for offset in offsets[at : at + AT_ONCE]]
+        with suppress(NotFound):  # A job may already have finished and been forgotten.
+            yield AllOf(requests)
+        found += [it.args["offset"] for it in requests if not it.error and it.body["saved"]]
+    if found:
+        log.warning(
+            "the retry %s takes new results of its parents, but keeps the steps and the state that it saved before: if "
+            "those depend on the old results, run it again from scratch with `penstock job retry %s --status done`",
+            *[array_id(queue, spans_of(found))] * 2,
+        )
 
 
 def _plan(op: str, args: Mapping[str, Any]) -> Steps[list[Run]]:
