@@ -23,8 +23,8 @@ from ..connection.steps import AllOf, Steps
 from ..session.request import Request
 from ..types.job_ids import Span, array_id, parse_id, spans_of
 from .reruns import log, rerun
+from .retries import AT_ONCE, retry_jobs
 
-AT_ONCE: Final = 100
 Job = tuple[str, int]
 Range = tuple[str, int, int]
 _UNCHANGED: Final = "nothing was retried"
@@ -67,8 +67,6 @@ class Repair:
 
     def run(self, args: Mapping[str, Any]) -> Steps[list[Span]]:
         """Retry the jobs, parents first, and return the new last jobs. Only those get the `args` of `job_rerun`."""
-        from .retries import retry_jobs  # imported here because few programs need it
-
         for id, *_ in islice(self._missing.values(), 1):
             log.warning("the retry does not wait for job %s, which is no longer stored and may not have run", id)
         order, new = TopologicalSorter(self.needs), dict[int, int]()

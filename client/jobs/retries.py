@@ -26,9 +26,9 @@ from ..connection.steps import PARTS_ONCE, AllOf, Steps, once_each
 from ..session.request import Request
 from ..types.checks import how_many
 from ..types.job_ids import Span, array_id, spans_of
-from .repairs import AT_ONCE
 from .reruns import rerun_batch
 
+AT_ONCE: Final = 100  # The most jobs that are read at the same time.
 TOLD_MAX: Final = 10  # The most retried jobs whose children are looked up for a warning.
 Retried = tuple[int | None, int, int]  # The first dead job if it is known, the count, and the first new job.
 Run = tuple[int, int, bool]  # The first dead job, the count, and whether the jobs need `job_rerun`.
@@ -117,33 +117,37 @@ def _follow_plan(
                 body = yield from once_each(next(keys), rerun_batch({**same, "offset": offset}))
                 retried.append((offset, 1, body["offset"]))
                 reruns.append(body["offset"])
-    if reruns:
-        yield from _warn_if_cancelled(args["queue"], reruns)
-        yield from _warn_of_old_steps(args["queue"], reruns)
+    yield from _warn_of_reruns(args["queue"], reruns)
     return retried
 
 
-def _warn_if_cancelled(queue: str, offsets: list[int]) -> Steps[None]:
-    jobs = (yield Request("job_status", {"queue": queue, "offsets": offsets})).body["jobs"]
-    if cancelled := [it for it in jobs if it["status"] == JobStatus.CANCELLED]:
-        id = array_id(queue, spans_of([it["offset"] for it in cancelled]))
-        log.warning("the retry %s is cancelled, since %s: retry it to repair the pipeline", id, cancelled[0]["reason"])
-
-
-def _warn_of_old_steps(queue: str, offsets: list[int]) -> Steps[None]:
-    """Warn if jobs with new parents have kept saved values. Dropping those would repeat the side effects of steps."""
-    found: list[int] = []
+def _warn_of_reruns(queue: str, offsets: list[int]) -> Steps[None]:
+    """Warn if jobs with new parents are cancelled or have kept saved values, without which steps would run twice."""
+    cancelled, saved = dict[int, str](), list[int]()
     for at in range(0, len(offsets), AT_ONCE):
-        requests = [Request("job_info", {"queue": queue, "offset": offset}) for offset in offsets[at : at + AT_ONCE]]
-        with suppress(NotFound):  # A job may already have finished and been forgotten.
-            yield AllOf(requests)
-        found += [it.args["offset"] for it in requests if not it.error and it.body["saved"]]
-    if found:
+        for offset, info in (yield from _read_jobs(queue, offsets[at : at + AT_ONCE])).items():
+            if info["status"] == JobStatus.CANCELLED:
+                cancelled[offset] = info["reason"]
+            if info["saved"]:
+                saved.append(offset)
+    for reason in itertools.islice(cancelled.values(), 1):
+        id = array_id(queue, spans_of([*cancelled]))
+        log.warning("the retry %s is cancelled, since %s: retry it to repair the pipeline", id, reason)
+    if saved:
         log.warning(
             "the retry %s takes new results of its parents, but keeps the steps and the state that it saved before: if "
             "those depend on the old results, run it again from scratch with `penstock job retry %s --status done`",
-            *[array_id(queue, spans_of(found))] * 2,
+            *[array_id(queue, spans_of(saved))] * 2,
         )
+
+
+def _read_jobs(queue: str, offsets: Iterable[int]) -> Steps[dict[int, Mapping[str, Any]]]:
+    """Return the jobs that can be read. The retry has succeeded, and an error would hide that from the caller."""
+    requests = [Request("job_info", {"queue": queue, "offset": offset}) for offset in offsets]
+    if requests:
+        with suppress(PenstockError):
+            yield AllOf(requests)
+    return {it.args["offset"]: it.body for it in requests if it.done and not it.error}
 
 
 def _plan(op: str, args: Mapping[str, Any]) -> Steps[list[Run]]:
@@ -185,18 +189,13 @@ def _fresh_args(fresh: bool) -> dict[str, Any]:
 def conclude(queue: str, retried: Sequence[Retried], tells: bool = True) -> Steps[list[Span]]:
     """Return the new jobs. If `tells`, warn of the jobs that the dead jobs have cancelled, which stay cancelled."""
     offsets = (at for old, count, _ in retried if tells and old is not None for at in range(old, old + count))
-    requests = [
-        Request("job_info", {"queue": queue, "offset": offset}) for offset in itertools.islice(offsets, TOLD_MAX)
-    ]
-    if requests:
-        with suppress(PenstockError):  # The retry has succeeded, and the caller must learn that.
-            yield AllOf(requests)
-    found = [(it, child) for it in requests if it.done and not it.error for child in it.body.get("dependents", ())]
-    for request, (name, first, count) in found[:1]:
+    jobs = yield from _read_jobs(queue, itertools.islice(offsets, TOLD_MAX))
+    found = [(offset, child) for offset, info in jobs.items() for child in info.get("dependents", ())]
+    for offset, (name, first, count) in found[:1]:
         id = array_id(name, [(first, count)])
         log.warning(
             "%s%s stay%s cancelled because of %s/%d. To revive the whole pipeline, retry its last job. To revive only "
             "the next stage, run: penstock job retry %s",
-            id, " and others" * (len(found) > 1), "s" * (len(found) == count == 1), queue, request.args["offset"], id,
+            id, " and others" * (len(found) > 1), "s" * (len(found) == count == 1), queue, offset, id,
         )  # fmt: skip
     return [(int(new), int(count)) for _, count, new in retried]
