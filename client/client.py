@@ -47,6 +47,7 @@ from .tables.holds import Hold, open_hold
 from .tables.rows import Leased, lease_of
 from .tables.table import Table, create_table
 from .tables.transaction import Transaction
+from .types.checks import refuse_coroutine
 from .types.info import PoolInfo
 from .types.job_ids import parse_array_id, parse_id
 from .types.message_options import ArrayOptions, JobOptions
@@ -64,6 +65,8 @@ from .users import Users
 
 if TYPE_CHECKING:
     from .audit import AuditReading
+
+FOR_ASYNCIO = "for `async def`, use the client of connect_async()"
 
 
 class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray, Schedules, Watch, Users], Closing):
@@ -660,6 +663,7 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
         while not is_done:
             transaction = Transaction(self._connection, once)
             result = function(transaction)
+            refuse_coroutine(result, "the function of transact", FOR_ASYNCIO)
             is_done = self._run(transaction._try_commit(next(attempts)))
         return None if transaction.repeated else result
 
@@ -705,9 +709,11 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
             while self._run(folding.receive()):
                 for message in folding.messages():
                     try:
-                        function(folding.transaction, message)
+                        result = function(folding.transaction, message)
                     except BaseException as error:
                         folding.failed(error)
+                    else:
+                        refuse_coroutine(result, "the function of fold", FOR_ASYNCIO)
                 self._run(folding.commit())
             self._run(folding.trim())
         finally:

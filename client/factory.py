@@ -6,9 +6,9 @@ import os
 import socket
 import sys
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
-from types import FrameType
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import penstock
 
@@ -18,7 +18,26 @@ from ..protocol import wire
 from .connection.async_methods import Opening, like
 from .trace_choice import chosen_tracing
 
+if TYPE_CHECKING:
+    from .connection.base_connection import BaseConnection
+
 SELECTOR_LOOP = "use a selector loop: asyncio.Runner(loop_factory=asyncio.SelectorEventLoop).run(main())"
+
+
+class Redirect:
+    """The test broker that stands in for the default broker, and the connections that were led there."""
+
+    def __init__(self, endpoints: list[str]) -> None:
+        self.endpoints = endpoints
+        self.connections: list[BaseConnection] = []
+        self._variable = os.environ.get("PENSTOCK_ENDPOINT")
+
+    def applies(self, endpoint: object, token: str | None) -> bool:
+        """Return whether the program names no address. A token has one, and so has a variable that the test has set."""
+        return endpoint is None and token is None and os.environ.get("PENSTOCK_ENDPOINT") in (None, self._variable)
+
+
+redirect: Redirect | None = None  # The fixture `broker` sets this variable.
 
 
 def connect(
@@ -72,11 +91,13 @@ def connect(
     from .connection.connection import Connection
     from .login.keys import remember, resolve
 
-    _refuse_await(sys._getframe().f_back)
     hello, retry_for_ms = _checked(retry_for, read_only, name)
     traces = chosen_tracing(tracing)
-    endpoints, credentials = resolve(endpoint, user, password, token, retry_for_ms)
-    connection = Connection(endpoints, hello, retry_for_ms, credentials)
+    if (test := redirect) is not None and test.applies(endpoint, token):
+        test.connections.append(connection := Connection(test.endpoints, hello, retry_for_ms))
+    else:
+        endpoints, credentials = resolve(endpoint, user, password, token, retry_for_ms)
+        connection = Connection(endpoints, hello, retry_for_ms, credentials)
     connection.tracing = traces
     try:
         connection.run(connection.reach())
@@ -85,21 +106,6 @@ def connect(
         connection.close()
         raise
     return Client(connection)
-
-
-def _refuse_await(caller: FrameType | None) -> None:
-    """Raise TypeError if the caller's next step is `await` or `async with`.
-
-    A method `Client.__await__` could raise this error too, but frameworks would then take each client for an awaitable.
-    """
-    import dis
-    import inspect
-
-    if caller is not None and caller.f_code.co_flags & (inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR):
-        step = next(it for it in dis.Bytecode(caller.f_code) if it.offset > caller.f_lasti and it.opname != "COPY")
-        is_async_with = step.opname == "LOAD_SPECIAL" and step.argrepr == "__aexit__"  # Python 3.14 and later
-        if is_async_with or step.opname in ("GET_AWAITABLE", "BEFORE_ASYNC_WITH"):
-            raise TypeError("connect() does not work with `await` or `async with`: use penstock.connect_async()")
 
 
 @like(connect)
@@ -127,11 +133,13 @@ def connect_async(
             raise InvalidArgument("this event loop cannot watch sockets", SELECTOR_LOOP)
         hello, retry_for_ms = _checked(retry_for, read_only, name)
         traces = chosen_tracing(tracing)
-        if password is None:
-            endpoints, credentials = resolve(endpoint, user, password, token, retry_for_ms)
-        else:  # deriving a key from the password is slow, so do it in a thread
-            endpoints, credentials = await asyncio.to_thread(resolve, endpoint, user, password, token, retry_for_ms)
-        connection = AsyncConnection(endpoints, hello, retry_for_ms, credentials)
+        if (test := redirect) is not None and test.applies(endpoint, token):
+            test.connections.append(connection := AsyncConnection(test.endpoints, hello, retry_for_ms))
+        else:
+            find = partial(resolve, endpoint, user, password, token, retry_for_ms)
+            # Deriving a key from the password is slow, so it is done in a thread.
+            endpoints, credentials = find() if password is None else await asyncio.to_thread(find)
+            connection = AsyncConnection(endpoints, hello, retry_for_ms, credentials)
         connection.tracing = traces
         try:
             await connection.run(connection.reach())

@@ -114,7 +114,16 @@ class Broker:
         """
         if self._thread.closed:
             return
-        defaults.test_clocks.remove(self._now_s)
+        self._end_test()
+        self._thread.close()
+        shutil.rmtree(self._directory)
+        if self._thread.error is not None:
+            raise self._thread.error
+
+    def _end_test(self) -> None:
+        """Do all that `close` does, except for stopping the nodes."""
+        if self._now_s in defaults.test_clocks:
+            defaults.test_clocks.remove(self._now_s)
         if self._thread.error is None:
             self.restart()  # Restart any crashed nodes first, or closing the clients would wait for them.
         clients = [*self._clients] if self._worker is None else [*self._clients, self._worker]
@@ -123,10 +132,6 @@ class Broker:
                 client.close()
             except PenstockError as error:
                 log.warning("a client ended with %s: %s", error.code, error)
-        self._thread.close()
-        shutil.rmtree(self._directory)
-        if self._thread.error is not None:
-            raise self._thread.error
 
     # -- clients ------------------------------------------------------------------------------------------------------
 

@@ -13,15 +13,17 @@ import pytest
 
 from ..client import Client, set_default_client
 from .broker import Broker
+from .redirection import open_redirected_broker
 
 
 @pytest.fixture
 def broker() -> Iterator[Broker]:
-    """Provide a `Broker` for one test, which also receives the jobs of `Task.enqueue`.
+    """Provide a `Broker` for one test. `Task.enqueue` uses it, and so does `connect` without an address or a token.
 
-    Override this fixture to configure the broker, for example with three nodes.
+    Override this fixture to configure the broker, for example with three nodes. To reach such a broker with
+    `connect()`, or any test broker from a subprocess, set `PENSTOCK_ENDPOINT` to `",".join(broker.endpoints)`.
     """
-    with Broker() as broker, set_default_client(broker.endpoints):
+    with open_redirected_broker() as broker, set_default_client(broker.endpoints):
         yield broker
 
 

@@ -28,6 +28,7 @@ log = logging.getLogger("penstock")
 
 T = TypeVar("T")
 
+STARVED_MS = 5  # After this time without a turn, sending and receiving let the event loop run.
 EARLY_JOBS = 24  # This many jobs are sent at once, so that the broker stores them while other tasks prepare theirs.
 
 
@@ -48,6 +49,7 @@ class AsyncConnection(BaseConnection):
         self._soon: asyncio.Handle | None = None  # the scheduled call of `_turn`
         self._timer: asyncio.TimerHandle | None = None
         self._timer_ms = 0  # when `_timer` fires
+        self._turned_ms = 0  # when the last turn began
         self._io_loop.before_close = self._unwatch
         # Without this, garbage-collecting an unclosed client would hang on the ZeroMQ context's open sockets.
         weakref.finalize(self, _release, self._io_loop.context_share, self._polled).atexit = False
@@ -85,6 +87,16 @@ class AsyncConnection(BaseConnection):
 
     def identify_task(self) -> int:
         return id(asyncio.current_task(self._loop))  # Looking up the running loop would cost a system call.
+
+    def request_turn(self) -> bool:
+        """Schedule a turn if one is overdue, and return whether the caller should let the event loop run.
+
+        Only the turn itself resets the time, so that gathered callers all yield and keep their order.
+        """
+        if self.now_ms() - self._turned_ms < STARVED_MS or asyncio.get_running_loop() is not self._loop:
+            return False
+        self._turn_soon()
+        return True
 
     def check_loop(self) -> None:
         if asyncio.get_running_loop() is not self._loop:
@@ -242,7 +254,7 @@ class AsyncConnection(BaseConnection):
         if self.dead is not None:
             return
         try:
-            now_ms = self.now_ms()
+            now_ms = self._turned_ms = self.now_ms()
             if socket is not None:
                 self._io_loop.read_events(socket, now_ms)
             changed = self._io_loop.turn(now_ms)

@@ -20,6 +20,7 @@ from ..connection.base_connection import BaseConnection
 from ..connection.queue_ref import QueueRef
 from ..connection.steps import Deadline, Steps, within
 from ..connection.traced_steps import Pack, traced
+from ..messages.tracked_sends import wait_for_lanes
 from ..session.request import OneWayRequest, Request
 from . import idle, other_code
 from .idle import why_late
@@ -39,6 +40,7 @@ def call(connection: BaseConnection, spec: JobSpec, body: bytes, timeout: Durati
 def _call(
     connection: BaseConnection, spec: JobSpec, body: bytes, deadline: Deadline, keep: bool, pack: Pack
 ) -> Steps[Any]:
+    yield from wait_for_lanes(connection, deadline)
     queue, (_, header, properties) = spec.queue, spec.pack(body, is_checked=False)
     # The job must not start after the caller has given up, even if the connection is lost and `job_cancel` cannot be
     # sent. So the job gets a ttl as long as the timeout.

@@ -70,7 +70,7 @@ def _with_room(
         receipt = method(self, *args, **kwargs)
         if self._batcher.is_crowded or (self._batcher.parked and not self._has_room()):
             await self._run(self._room())
-        elif self._batcher.open is None:  # a batch was just sent: let the event loop write it to the socket
+        elif self._batcher.open is None or self._connection.request_turn():  # Let the event loop write to the socket.
             await asyncio.sleep(0)
         return receipt
 
@@ -148,7 +148,13 @@ class AsyncConsumer(AsyncMethods, BaseConsumer[AsyncMessage, AsyncAckReceipt], A
     RECEIPT = AsyncAckReceipt
     on_cancelled: Callable[[AsyncMessage], None] | None
 
-    receive_many = awaited(Consumer.receive_many, list[AsyncMessage])
+    @like(Consumer.receive_many)
+    async def receive_many(self, limit: int, timeout: Duration | None = None) -> list[AsyncMessage]:
+        if self._connection.request_turn():
+            await asyncio.sleep(0)  # No message has been taken yet, so a cancellation loses none.
+        given: Any = Consumer.receive_many(self, limit, timeout)  # type: ignore[arg-type]  # as in `awaited`
+        messages: list[AsyncMessage] = given if type(given) is list else await given
+        return messages
 
     @like(Consumer.receive)
     async def receive(self, timeout: Duration | None = None) -> AsyncMessage | None:

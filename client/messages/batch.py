@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 from weakref import ref
 
 from ...common.errors import AlreadyExists, PenstockError
+from ..connection.steps import Deadline, Steps
 from ..types.headers import Header
 from ..types.message_options import Shape
 
@@ -194,6 +195,8 @@ class Carrier(Protocol):
     def is_heavy(self) -> bool: ...
 
     def add(self, tracked: TrackedBatch) -> None: ...
+
+    def let_leave(self, deadline: Deadline) -> Steps[None]: ...
 
     def end_pause(self) -> None: ...
 

@@ -195,6 +195,7 @@ class Consumer(SyncMethods, BaseConsumer[Message, AckReceipt], Closing):
         When the function returns, the message is acknowledged, unless the function has settled it. An exception is
         logged, the message is nacked, and the loop goes on. While different messages fail in a row, the loop pauses for
         up to 3 seconds between them. If a queue or the broker's disk is full, the message goes back without a failure.
+        `RetryLater` gives it back with its delay, and the loop pauses only if several messages in a row raise it.
 
         Args:
             handler: A function that takes a message. Its result is ignored. Only the asyncio consumer accepts a

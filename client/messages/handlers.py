@@ -44,6 +44,7 @@ class Handling:
         self.pause_s = 0.0
         self._consumer = consumer
         self._failed: set[str] = set()
+        self._was_put_off = False  # Whether the previous message has raised `RetryLater`.
 
     def note_return(self, message: BaseMessage, value: object) -> None:
         """Ack a message, unless its handler has merely returned work that may never succeed."""
@@ -56,13 +57,15 @@ class Handling:
                 f"to handle several messages at once, call run() in several threads or tasks; {FOR_ASYNCIO}",
             )
         self._failed.clear()
-        self.pause_s = 0.0
+        self.pause_s, self._was_put_off = 0.0, False
         self._settle("ack", message)
 
     def note_error(self, message: BaseMessage, error: BaseException) -> bool:
         """Settle a message whose handler has raised, and return whether the loop goes on."""
         with self._consumer._lock:
             self._consumer._held.decide(error)  # The program has not dealt with a refusal that ended its handler.
+        delay_ms, was_put_off = _find_delay_ms(error), self._was_put_off
+        self._was_put_off = delay_ms is not None
         if isinstance(error, Exception) and may_be_fault_of_message(error, self._consumer._sources):
             share = RETRY_SHARE if message.id in self._failed else 1
             if len(self._failed) < FAILED_MAX:
@@ -73,8 +76,10 @@ class Handling:
             log.error("the handler has failed on message %s%s", name, pause if self.pause_s else "", exc_info=error)
             self._settle("nack", message, error)
             return True
-        self._settle("release", message)
-        if is_passing := _is_passing(error):
+        self._settle("release", message, delay_s=delay_ms / 1000 if delay_ms else None)
+        is_passing = _is_passing(error)
+        # Several in a row suggest a rate limit, against which the loop must not try all its messages.
+        if is_passing and (was_put_off or delay_ms is None):
             log.warning("the handler of message %s was stopped, which counts as no failure: %s", message.id, error)
             self.pause_s = min(max(2 * self.pause_s, PAUSES_S[1]), PAUSES_S[-1])
         return is_passing
@@ -82,12 +87,21 @@ class Handling:
     def pause(self) -> Steps[None]:
         yield Wait(lambda: self._consumer._stopped or self._consumer.closed, self.pause_s)
 
-    def _settle(self, op: str, message: BaseMessage, error: Exception | None = None) -> None:
+    def _settle(
+        self, op: str, message: BaseMessage, error: Exception | None = None, delay_s: float | None = None
+    ) -> None:
         consumer = self._consumer
         with consumer._lock:
             is_open = not consumer.closed and consumer._connection.dead is None
             if is_open and consumer._unsettled.is_in_hand((message._delivery, message._index)):
-                consumer._settle(op, [message], nack_args(None, error))
+                consumer._settle(op, [message], nack_args(delay_s, error))
+
+
+def _find_delay_ms(error: BaseException) -> int | None:
+    """Return the delay of a `RetryLater`, or the longest delay in a group of exceptions."""
+    if isinstance(error, BaseExceptionGroup):
+        return max((each for each in map(_find_delay_ms, error.exceptions) if each is not None), default=None)
+    return getattr(error, "_delay_ms", None) if isinstance(error, errors.Interrupted) else None
 
 
 def _is_passing(error: BaseException) -> bool:

@@ -18,6 +18,7 @@ from ...common.errors import PenstockError
 from ...protocol.refusal_texts import MESSAGES, parse_fullness
 from ..connection.alarm import Alarm
 from ..connection.base_connection import BaseConnection
+from ..connection.steps import Deadline, Steps, Wait
 from ..session.request import Request
 from .backlog import Backlog
 from .batch import Batch, TrackedBatch, join_batches
@@ -93,6 +94,19 @@ class Lane:
             self._is_unlimited = False
             self._connection.ask(Request("describe", {"name": self.queue}, then=self._note_limits))
         self._advance()
+
+    def let_leave(self, deadline: Deadline) -> Steps[None]:
+        """Wait until the waiting batches have left, and raise their error after an outage. Call this without the lock.
+
+        A refusal ends the wait, because the caller may be the only one who can make room.
+        """
+        with self._connection.lock:
+            if self.is_repeating or not self._waiting:
+                return
+            last = self._waiting[-1]
+        yield Wait(lambda: self.is_repeating or last not in self._waiting, deadline.left_s)
+        if isinstance(error := last.batch.error, OUTAGES):
+            raise type(error)(error.message, "earlier messages were still waiting, so this request was not sent")
 
     def end_pause(self) -> None:
         if self._alarm.is_set:

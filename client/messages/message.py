@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 from contextlib import AbstractContextManager, nullcontext
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from ...common.errors import InvalidArgument
 from ...protocol import values
@@ -16,6 +16,8 @@ from .delivery import Delivery, Span
 
 if TYPE_CHECKING:
     from ..tracing import Tracing
+
+T = TypeVar("T")
 
 
 @correct_guesses(nak="message.nack()")
@@ -40,12 +42,24 @@ class BaseMessage:
             raise InvalidArgument(f"job {self.id} has the results of other jobs as arguments", "run it in a pool")
         return values.unpack(self.body)
 
-    def json(self) -> Any:
+    @overload
+    def json(self, cls: type[T]) -> T: ...
+    @overload
+    def json(self, cls: Any = None) -> Any: ...
+    def json(self, cls: Any = None) -> Any:
         """Parse the body as JSON, whatever its content type, and return the value.
 
-        Raises `ValueError` if the body is not JSON. For the arguments of a job, use `arguments`.
+        With `cls`, such as a dataclass, a pydantic model or `list[Order]`, check the value and convert it to that type.
+        Fields that a dataclass lacks are ignored, so that senders can add some. In a union such as `Paid | Shipped`,
+        exactly one class must fit and have all the fields.
+
+        Raises `ValueError` if the body is not JSON, or does not fit `cls`. For the arguments of a job, use `arguments`.
         """
-        return json.loads(self.body)
+        if cls is None:
+            return json.loads(self.body)
+        from ..values.json_events import from_json  # imported here because few programs need it
+
+        return from_json(json.loads(self.body), cls)
 
     @property
     def queue(self) -> str:

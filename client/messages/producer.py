@@ -77,6 +77,12 @@ def _append(
     connection.ask(request)
 
 
+def _to_json(value: Any) -> Any:
+    from ..values.json_events import to_json  # imported here because few programs need it
+
+    return to_json(value)
+
+
 @correct_guesses(publish="producer.send(body) or producer.send_json(value)")
 class BaseProducer(Generic[R]):
     """The base class of `Producer` and `AsyncProducer`."""
@@ -529,14 +535,18 @@ class Producer(SyncMethods, BaseProducer[Receipt], Closing):
     ) -> Receipt:
         """Send a value as JSON, with the header `content-type`, and return a receipt. `Message.json` reads it.
 
+        The value may contain dataclasses, pydantic models, enums, sets, UUIDs, decimals, paths, dates and times. A
+        model becomes its own JSON, with aliases, and a `timedelta` outside a model becomes seconds. A warning says once
+        if an event's own class would read it differently, as with a `SecretStr`.
+
         `headers`, `key` and `options` are as for `send`. Raises `InvalidArgument` if JSON cannot represent `value`.
         """
         try:
-            body = json.dumps(value, allow_nan=False, ensure_ascii=False, separators=(",", ":"))
+            body = json.dumps(value, allow_nan=False, ensure_ascii=False, separators=(",", ":"), default=_to_json)
         except (TypeError, ValueError, RecursionError) as error:
             raise InvalidArgument(
                 f"the value cannot be sent as JSON: {error}",
-                'use dictionaries, lists, strings, finite numbers, booleans and None, such as {"day": str(day)}',
+                "use dataclasses, models, dictionaries, lists, strings, finite numbers, booleans and None",
             ) from None
         headers = {"content-type": "application/json", **(one_header(headers, None) or {})}
         return Producer.send(self, body.encode(errors="backslashreplace"), headers, key, **options)

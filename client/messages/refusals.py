@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from contextvars import ContextVar
 from typing import Final
 
-from ...common.errors import PenstockError
+from ...common.errors import AlreadyExists, PenstockError
 from .batch import Batch, Sender
 
 REFUSED_MAX = 100  # the maximum number of refused batches to remember
 LOOK_MS = 1_000  # the time that the application has to look at a refusal
 WARN_MS = 60_000  # the time between two warnings about the same trouble
-
+TAKEN_ID: Final = (
+    "the batch's other messages are not stored either, and an ack of their input stands all the same: wait for the "
+    "receipt before the ack, or do not keep the receipt, or send each message with send()"
+)
 
 SENDER: Final = ContextVar("penstock_sender", default=Sender(0))  # noqa: B039  # The default never sends.
 
@@ -27,6 +31,12 @@ def note_seen(batch: Batch) -> None:
     """Note that a receipt has raised the refusal of a batch."""
     batch.error_seen = True
     (batch.senders[0] if len(batch.senders) == 1 else SENDER.get()).refused.pop(batch, None)
+
+
+def _explain(refused: Iterable[Batch]) -> list[str]:
+    """Return the advice for a service if a taken id has refused a whole `send_many`."""
+    tracked = (each.tracked for each in refused if isinstance(each.error, AlreadyExists) and each.size > 1)
+    return [TAKEN_ID] * any(each is not None and each.is_atomic for each in tracked)
 
 
 class Refusals:
@@ -70,7 +80,9 @@ class Refusals:
         self.batches = [each for each in self.batches if not each.error_seen]
         unseen, self._unlogged = [each for each in self._unlogged if not each.error_seen], []
         count, self._more_unlogged = self._more_unlogged + sum(each.size for each in unseen), 0
-        return f"{count} messages for {queue!r} were refused: {unseen[-1].error}" if unseen else ""
+        if not unseen:
+            return ""
+        return "; ".join([f"{count} messages for {queue!r} were refused: {unseen[-1].error}", *_explain(unseen)])
 
     def take_error(self, is_closing: bool) -> tuple[PenstockError | None, list[Batch]]:
         """Return the error for `flush` or `close` with the batches that it stands for, and forget them.
@@ -94,6 +106,7 @@ class Refusals:
         hints = [first.hint] if first.hint else []
         if count > 1:
             hints.append(f"{count} messages were refused since the last flush")
+        hints += _explain(refused)
         summary = type(first)(first.message, "; ".join(hints))
         summary.retryable = first.retryable
         return summary, [*refused]

@@ -15,6 +15,7 @@ from weakref import WeakKeyDictionary, WeakSet, WeakValueDictionary, ref
 
 from ...common.errors import AlreadyExists, PenstockError
 from ..connection.base_connection import BaseConnection
+from ..connection.steps import Deadline, Steps
 from .batch import Batch, BatchOwner, Caller, Carrier, Refusal, Share, TrackedBatch
 from .refusals import SENDER, find_sender
 
@@ -235,6 +236,15 @@ class SendTracker:
 
 def find_tracker(connection: BaseConnection) -> SendTracker | None:
     return connection.tracker if isinstance(connection.tracker, SendTracker) else None
+
+
+def wait_for_lanes(connection: BaseConnection, deadline: Deadline | None = None) -> Steps[None]:
+    """Let the waiting batches of all lanes leave, so that the caller's next request does not overtake them."""
+    if (tracker := find_tracker(connection)) is not None and tracker.has_sends:
+        with connection.lock:
+            busy = [lane for lane in tracker.lanes.values() if lane.is_busy]
+        for lane in busy:
+            yield from lane.let_leave(deadline or Deadline(None))
 
 
 def _make_owed(share: Share) -> None:

@@ -13,7 +13,7 @@ from ..connection.base_connection import BaseConnection
 from ..connection.steps import Steps, Wait
 from .delivery import Delivery
 from .message import BaseMessage
-from .tracked_sends import Outputs, Receiver
+from .tracked_sends import Outputs, Receiver, wait_for_lanes
 
 
 class TransactedMessages:
@@ -43,13 +43,17 @@ class TransactedMessages:
         return delivery.lease, (message.offset, 1)
 
     def wait_for_sends(self) -> Steps[None]:
-        """Wait for what producers have sent since the messages were received. Raises a final refusal of those sends."""
+        """Wait for what producers have sent since the messages were received, and let all other batches leave.
+
+        Raises a final refusal of those sends.
+        """
         for delivery, index in self._messages:
             consumer: Any = delivery.consumer
             with self._connection.lock:
                 outputs = consumer._find_outputs(delivery, index, index + 1)
             if outputs is not None:
                 yield from self._wait_for(outputs, consumer)
+        yield from wait_for_lanes(self._connection)
 
     def _wait_for(self, outputs: Outputs, consumer: Receiver) -> Steps[None]:
         for timeout_s in (self._connection.retry_for_ms / 1000, None):

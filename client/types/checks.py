@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from types import CoroutineType
 from typing import Any, NoReturn, TypeVar
 
 from ...common.errors import InvalidArgument, shown
@@ -69,3 +70,10 @@ def correct_guesses(**right_calls: str) -> Callable[[C], C]:
         return owner
 
     return add_guesses
+
+
+def refuse_coroutine(value: object, what: str, hint: str) -> None:
+    """Raise InvalidArgument if a function of the user has returned a coroutine that nobody will await."""
+    if isinstance(value, CoroutineType):
+        value.close()
+        raise InvalidArgument(f"{what} has returned a coroutine, which has not run", hint)

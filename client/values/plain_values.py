@@ -147,9 +147,9 @@ def fields_of(value: Any) -> dict[str, Any]:
     return {field.name: getattr(value, field.name) for field in dataclasses.fields(value) if hasattr(value, field.name)}
 
 
-def difference(sent: Any, arrived: Any, where: str) -> str:
-    """Describe the first part of `sent` that differs in `arrived`, or return "" if there is none."""
-    if sent is arrived:
+def difference(sent: Any, arrived: Any, where: str, is_same: Callable[[Any, Any], bool] | None = None) -> str:
+    """Describe the first part of `sent` that differs in `arrived`, or return "". `is_same` may excuse a part."""
+    if sent is arrived or (is_same is not None and is_same(sent, arrived)):
         return ""
     cls = type(sent)
     changed = f"{where} is of type {cls.__name__}, and would arrive as {type(arrived).__name__}"
@@ -176,4 +176,4 @@ def difference(sent: Any, arrived: Any, where: str) -> str:
         return f"the items of {where} would arrive as other values"
     else:
         return changed if cls is not type(arrived) else f"{where} would arrive with another value"
-    return next(filter(None, (difference(*part) for part in parts)), "")
+    return next(filter(None, (difference(*part, is_same) for part in parts)), "")

@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import penstock
 
+from ...client.types.checks import refuse_coroutine
 from ...client.types.job_ids import array_id
 from ...common.errors import Interrupted, InvalidArgument, JobCancelled
 from ...common.units import Duration
@@ -57,6 +58,9 @@ if TYPE_CHECKING:
     from ...client import Client, JobOutcome
 
 # The output of a batch task goes to the logs of at most this many of its jobs, to limit the log volume.
+WRAP_COROUTINE: Final = (
+    "define `async def call(): return await function(...)`, and write `await job.step(name, call)` in an async task"
+)
 LOGGED_MAX: Final = 10
 
 
@@ -236,7 +240,7 @@ class CurrentJob:
             name: A name that is unique within the job, even in a loop, such as `f"mail {person}"`. Steps are matched by
                 name, so you can add steps to a task while its jobs are waiting.
             function: The function to call. For a coroutine function, write `await job.step(...)` in an `async def`
-                task.
+                task. If the job fails, its unfinished steps are cancelled.
             *args: The positional arguments of the function.
             **kwargs: The keyword arguments of the function.
 
@@ -270,7 +274,7 @@ class CurrentJob:
     async def _awaited_step(self, name: str, call: Callable[[], Awaitable[Any]]) -> Any:
         from asyncio import to_thread
 
-        with self._saved.step(name):
+        with self._saved.step(name), _note_step():
             data = await to_thread(self._saved.find, name)
             if data is None:
                 value = _checked(await call())
@@ -434,6 +438,7 @@ class Running:
     handles_signals = False  # Whether the task was seen with a signal handler of its own.
     is_distrusted = False  # Whether a signal may have cut the call short, so that its result must not be reused.
     coroutine: asyncio.Task[Any] | None = None  # The asyncio task to cancel instead of raising an exception.
+    steps: tuple[asyncio.Task[Any], ...] = ()  # The asyncio tasks that are inside a step.
     call: int | None = None  # If the job is a block of calls, the number of the running call.
     doubts: tuple[str, ...] = ()  # The warnings that are stored with this call's result.
     record_so_far: Callable[[Any], bytes] | None = None  # Returns the inputs of a call that is being recorded.
@@ -581,6 +586,7 @@ def mark_returned() -> None:
 
 def _checked(value: Any) -> Any:
     """Return the value of a step. Raises Interrupted if a signal handler of the task may have stopped that step."""
+    refuse_coroutine(value, "the function of a step", WRAP_COROUTINE)
     if (running := _running.get()) is not None and running.check_value is not None:
         running.check_value(running)
     return value
@@ -597,9 +603,37 @@ def mark_coroutine() -> None:
 async def cancellable(awaitable: Awaitable[Any]) -> Any:
     """Await a task's coroutine, which is cancelled before a kill unless it has returned."""
     mark_coroutine()
-    result = await awaitable
+    result = await end_steps_on_failure(awaitable)
     mark_returned()
     return result
+
+
+async def end_steps_on_failure(awaitable: Awaitable[Any]) -> Any:
+    """Await a task's coroutine. If it fails, cancel the steps that it has left running."""
+    from asyncio import CancelledError
+
+    try:
+        return await awaitable
+    except (Exception, CancelledError):
+        if (running := _running.get()) is not None and running.steps:
+            from .leftovers import cancel_steps
+
+            await cancel_steps(running.steps)
+        raise
+
+
+@contextmanager
+def _note_step() -> Iterator[None]:
+    from asyncio import current_task
+
+    if (running := _running.get()) is None or (task := current_task()) is None or task in running.steps:
+        yield
+        return
+    running.steps += (task,)
+    try:
+        yield
+    finally:
+        running.steps = tuple(each for each in running.steps if each is not task)
 
 
 def printing_call() -> Running | None:

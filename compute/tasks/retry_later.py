@@ -14,7 +14,7 @@ class RetryLater(Interrupted):
     """Raise this in a task to run its job again after a delay, without counting a failure.
 
     Use it, for example, when an API reports that you have hit its rate limit. The job's `ttl` still applies, and a job
-    that was put back 10,000 times becomes a dead letter.
+    that was put back 10,000 times becomes a dead letter. A handler of `Consumer.run` can raise it too.
 
     Args:
         delay: A number of seconds, a `timedelta`, or a string such as `"30s"`.

@@ -3,8 +3,8 @@
 import asyncio
 import inspect
 import threading
+import time
 from concurrent.futures import Future, ThreadPoolExecutor
-from datetime import date
 
 import pytest
 from kit.waiting import wait_until
@@ -62,6 +62,98 @@ def test_only_different_failures_in_a_row_pause_the_loop(client, queue):
             pauses.append(handling.pause_s)
         handling.note_return(messages[8], None)
     assert [*pauses, handling.pause_s] == [0, 0, 0.25, 0.5, 1, 2, 3, 3, 3, 0.75, 0]
+
+
+@pytest.mark.parametrize("run", [run_in_a_thread, run_in_a_loop])
+@pytest.mark.parametrize("error", [penstock.RetryLater("1h"), ExceptionGroup("tasks", [penstock.RetryLater("1h")])])
+def test_retry_later_puts_off_only_its_message(client, daemon, queue, run, error):
+    fill(client, queue, 4)
+    seen = []
+
+    def handle(consumer, message):
+        seen.append(message.json()["id"])
+        if len(seen) == 4:
+            consumer.stop()
+        if seen[-1] == 0:
+            raise error
+
+    run(daemon.endpoint, queue, handle)
+    info = client.describe(queue)
+    assert (seen, info.delayed, info.done) == ([0, 1, 2, 3], 1, 3)
+
+
+def test_the_loop_pauses_if_several_messages_in_a_row_are_put_off(client, queue):
+    fill(client, queue, 6)
+    with client.consumer(queue) as consumer:
+        handling, pauses = handlers.Handling(consumer, print, is_async=False), []
+        for number in range(6):
+            if number == 4:
+                handling.note_return(consumer.receive(60), None)
+            else:
+                assert handling.note_error(consumer.receive(60), penstock.RetryLater("1h"))
+            pauses.append(handling.pause_s)
+    assert pauses == [0, 0.25, 0.5, 1, 0, 0]
+
+
+def test_the_plain_fold_and_transact_refuse_a_coroutine(client, queue):
+    async def count(transaction, message=None):
+        transaction.add("totals", "visits", 1)
+
+    client.create_topic(topic := f"{queue}-visits")
+    fill(client, topic, 3)
+    with pytest.raises(penstock.InvalidArgument, match="connect_async"):
+        client.fold(topic, "counter", lambda *args: count(*args), wait=60)
+    assert [it.failures for it in client.consumer(topic, group="counter").receive_many(3, 60)] == [0] * 3
+    with pytest.raises(penstock.InvalidArgument, match="connect_async"):
+        client.transact(count, once=topic)
+    assert client.answered(topic) is None
+
+
+def test_a_batch_that_a_taken_id_refuses_warns_that_its_input_is_acknowledged(client, queue, caplog):
+    fill(client, queue, 1)
+    client.create_queue(out := f"{queue}-out")
+    producer = client.producer(out)
+    producer.send(b"old", id="a").wait()
+    with client.consumer(queue) as consumer:
+        message = consumer.receive(60)
+        receipt = producer.send_many([b"old", b"new"], ids=["a", "b"])
+        message.ack().wait()
+    wait_until(lambda: "an ack of their input stands all the same" in caplog.text, "the warning")
+    with pytest.raises(penstock.AlreadyExists, match="wait for the receipt before the ack"):
+        producer.close()
+    assert receipt.done()
+    assert (client.describe(queue).done, client.describe(out).ready) == (1, 1)
+
+
+def test_a_call_follows_the_batches_before_it(client, queue):
+    with client.consumer(queue, prefetch=0), client.producer(queue) as producer:
+        for _ in range(3):
+            producer.send_many([b"row"])
+        with pytest.raises(penstock.Timeout):
+            client.call(queue, "end", timeout=1, keep=True)
+    assert [it.body == b"row" for it in client.peek(queue)] == [True, True, True, False]
+
+
+def test_an_asyncio_program_that_never_waits_keeps_its_connection_going(client, daemon, queue):
+    async def work():
+        async with penstock.connect_async(daemon.endpoint) as own, own.producer(queue) as producer:
+            for _ in range(999):  # A full batch would leave anyway.
+                await producer.send(b"reading")
+                if client.describe(queue).ready >= 5:
+                    break
+                time.sleep(0.01)  # This is the program's work.
+            assert client.describe(queue).ready >= 5
+        fill(client, queue, 995)
+        done = 0
+        async with penstock.connect_async(daemon.endpoint) as own, own.consumer(queue, prefetch=1000) as consumer:
+            await (await consumer.receive(60)).ack()
+            while done < 5 and consumer._prefetcher.buffered:
+                await (await consumer.receive()).ack()
+                done = client.describe(queue).done
+                time.sleep(0.01)
+            assert done >= 5
+
+    asyncio.run(work())
 
 
 @pytest.mark.parametrize("run", [run_in_a_thread, run_in_a_loop])
@@ -156,7 +248,7 @@ def test_json_arrives_as_it_was_sent(client, queue, value):
     [
         (lambda producer, _: producer.send({"id": 1}), "send_json"),
         (lambda producer, _: producer.send_json(float("nan")), "finite numbers"),
-        (lambda producer, _: producer.send_json(date.max), "date"),
+        (lambda producer, _: producer.send_json(1j), "complex"),
         (lambda producer, _: producer.publish(b""), "producer.send"),
         (lambda _, message: message.nak(), "message.nack"),
         (lambda _, message: message.nack(ValueError()), "error=error"),

@@ -35,7 +35,7 @@ QUEUE = {
 }  # fmt: skip
 TOPIC = {**QUEUE, "name": "events", "kind": "topic", "groups": [GROUP]}
 
-UNTRACED: Any = SimpleNamespace(tracing=None)  # the only thing that a call asks its connection for
+UNTRACED: Any = SimpleNamespace(tracing=None, tracker=None)  # all that a call asks its connection for
 
 T = TypeVar("T")
 

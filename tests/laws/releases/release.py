@@ -19,7 +19,8 @@ INTRODUCED = {
         ("send", "json"): "send",
         ("receipt", "result"): "wait",
         ("bad", "reject_error"): "reject",
-    }
+    },
+    (0, 9, 0): {("marker", "transaction"): "none", ("marker", "submit"): "none", ("put_off", True): False},
 }
 LARGER_BATCHES = "batches grow sooner, so a failed call holds more jobs (decision 67)"
 # For each version, what its pools and clients do worse on purpose. Each entry needs an upgrade note in the changelog.
@@ -65,7 +66,7 @@ def find_intention(finding: str, version: tuple[int, ...]) -> str:
     return next((reasons[finding] for since, reasons in INTENDED.items() if version < since and finding in reasons), "")
 
 
-def replace_new_choices(plan, version: tuple[int, ...]) -> dict[str, str]:
+def replace_new_choices(plan, version: tuple[int, ...]) -> dict[str, object]:
     """Return the changes that make a plan a program of `version`."""
     return {
         part: earlier

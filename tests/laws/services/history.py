@@ -22,6 +22,8 @@ class History:
     # For each queue and offset, an index into `sent`.
     arrived: dict[str, dict[int, int]] = field(default_factory=lambda: defaultdict(dict))
     runs: Counter[int] = field(default_factory=Counter)  # How often the handler was called with each input.
+    put_off: dict[int, float] = field(default_factory=dict)  # When the handler raised `RetryLater` for an input.
+    early: set[int] = field(default_factory=set)  # The inputs that came back before their delay had passed.
     dead: set[int] = field(default_factory=set)
     crashed_on: set[int] = field(default_factory=set)  # The inputs whose handler has raised for a missing queue.
     left: int = 0  # The number of inputs that are not settled in the end.

@@ -68,7 +68,13 @@ def prompt(history: History) -> Iterator[str]:
         yield f"it took {history.seconds:.1f} s, and the careful program took {history.careful_seconds:.1f} s"
 
 
-LAWS = (forwarded, innocent, order, once, finishes, prompt)
+def delayed(history: History) -> Iterator[str]:
+    """Without an event or a restart, an input that was put off waits for its delay."""
+    if history.early and history.plan.event == "none" and not history.restarts:
+        yield f"the inputs {sorted(history.early)} came back early"
+
+
+LAWS = (forwarded, innocent, order, once, finishes, prompt, delayed)
 
 
 def judge(history: History) -> dict[str, list[str]]:

@@ -4,6 +4,7 @@ from random import Random
 from types import SimpleNamespace
 
 INPUTS, KEYS, BAD = 24, 3, frozenset({7, 16})
+PUT_OFF, DELAY_S = frozenset({2, 11, 12}), 0.5
 FAULTS = ("kill_worker", "kill_primary", "lose_reply")
 CONCURRENT = ("gather", "workers", "run_workers")  # These handlers share one consumer and its producers.
 SINGLE_SENDS = ("send", "json", "id", "once", "two_outputs", "new_producer")
@@ -28,6 +29,9 @@ CHOICES = {
     "lease": (30, 30, 3),
     "work": (0, 0, 0.02),
     "work_after": (0, 0, 0, 0.01),  # The seconds between a handler's sends and its flush or ack.
+    # With a marker, each output is a batch of its own, except for the last one, which is sent in this way.
+    "marker": ("none", "transaction", "submit"),
+    "put_off": (False, False, True),  # Whether a handler of `run` raises `RetryLater` for the first run of some inputs.
 }
 
 
@@ -53,6 +57,11 @@ class Plan(SimpleNamespace):
     @property
     def bad_inputs(self) -> frozenset[int]:
         return frozenset() if self.bad == "none" else BAD
+
+    @property
+    def may_refuse(self) -> bool:
+        """Whether the broker may refuse a batch, which a transaction or a job then overtakes."""
+        return self.limit != "none" or self.event == "output_late" or self.bad == "too_large"
 
     @property
     def output_queues(self) -> list[str]:
@@ -87,6 +96,8 @@ def _candidates(part: str, earlier: dict[str, object]) -> tuple:
         return tuple(value for value in values if value != "flush_ack")
     if part == "settle" and earlier["receive"] in CONCURRENT:
         return (*values, "flush_ack", "flush_ack")
+    if part == "marker" and earlier["send"] not in ("send", "send_many", "two_outputs"):
+        return values[:1]
     if part == "linger" and earlier["keyed"]:
         return (*values, 2)
     return values

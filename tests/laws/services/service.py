@@ -1,12 +1,13 @@
 """The service that a plan describes. It uses only the public API, and records each send."""
 
 import random
+import time
 from contextlib import suppress
 
 import penstock
 
 from .history import History, Send
-from .plan import CONCURRENT, SINGLE_SENDS
+from .plan import CONCURRENT, DELAY_S, PUT_OFF, SINGLE_SENDS
 from .styles import STYLES, WORKERS
 
 BODY_SIZE, MAX_MESSAGE = 80, 500
@@ -72,6 +73,8 @@ class Service:
         for message in messages:
             number = message.json() if plan.send == "json" else int(message.body)
             self.history.runs[number] += 1
+            if plan.put_off and self.uses_run and number in PUT_OFF:
+                self.put_off(number)
             if not await self.check(message, number) or not await self.insist(message, number):
                 continue
             if plan.settle == "ack_many":
@@ -85,6 +88,13 @@ class Service:
                 await self.do(message.ack())
         if later:
             await self.do(self.consumer.ack_many(later))
+
+    def put_off(self, number):
+        if number not in self.history.put_off:
+            self.history.put_off[number] = time.monotonic()
+            raise penstock.RetryLater(DELAY_S)
+        if time.monotonic() < self.history.put_off[number] + 0.9 * DELAY_S:  # The broker's clock moves in steps.
+            self.history.early.add(number)
 
     async def check(self, message, number):
         """Do the work, and return whether the message is to be forwarded."""
@@ -129,6 +139,10 @@ class Service:
             sent.extend(Send(chain, queue, line) for line in lines)
             if settles:
                 await self.send_and_settle(queue, bodies, message)
+            elif plan.marker != "none":
+                if plan.may_refuse:
+                    sent[-1] = sent[-1]._replace(chain=object())
+                await self.send_with_marker(queue, bodies, message.key)
             else:
                 await self.send(queue, bodies, [*map(str, lines)], message.key)
         if plan.work_after:
@@ -166,6 +180,15 @@ class Service:
                 async with self.style.using(self.client.producer(queue)) as own:
                     for body in bodies:
                         await self.put(own.send, body, key=key)
+
+    async def send_with_marker(self, queue, bodies, key):
+        for body in bodies[:-1]:
+            await self.put(self.producers[queue].send_many, [body], key=key)
+        if self.plan.marker == "submit":
+            await self.do(self.client.submit(queue, bodies[-1]))
+            return
+        async with self.style.using(self.client.transaction()) as transaction:
+            transaction.send(queue, bodies[-1])
 
     async def send_and_settle(self, queue, bodies, message):
         if self.plan.send == "outputs" and self.plan.source == "queue":

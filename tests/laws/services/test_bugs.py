@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 @pytest.mark.parametrize("law", [law.__name__ for law in LAWS])
 def test_a_law_fails_on_a_planted_bug(law):
-    plan = draw(0, "manual", send="send_many")
+    plan = draw(0, "manual", send="send_many", **{"receive": "run", "put_off": True} if law == "delayed" else {})
     assert [*play(plan, f"laws.services.bugs:{law.upper()}")] == [law]
     assert play(plan) == {}
 

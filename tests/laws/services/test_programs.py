@@ -7,12 +7,17 @@ from laws.services.run import play
 
 pytestmark = pytest.mark.slow
 
-SEEDS = (*range(80), 419, 469, 868050013, 868050066, 868398111, 868398427, 868398433)
+SEEDS = range(80)
+ONCE_FAILED = (419, 469, 868050013, 868050066, 868398111, 868398427, 868398433)
 # Combinations that have broken a law, and that few seeds draw.
 DELICATE = [
     *({"receive": way, "settle": "flush_ack", "limit": "max_messages", "work_after": 0.01} for way in CONCURRENT),
     {"keyed": True, "linger": 2},
     {"send": "shared_ids"},
+    {"marker": "transaction"},
+    {"marker": "submit"},
+    {"marker": "transaction", "limit": "max_messages"},
+    {"receive": "run", "put_off": True, "keyed": True},
     {"send": "send_many", "limit": "max_messages"},
     {"send": "outputs", "limit": "max_messages"},
     {"send": "with_producer", "bad": "too_large"},
@@ -27,6 +32,11 @@ def check(plan):
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_generated_service_obeys_the_laws(seed):
     check(draw(seed))
+
+
+@pytest.mark.parametrize("seed", ONCE_FAILED)
+def test_a_service_that_once_failed_obeys_the_laws(seed):
+    check(draw(seed, marker="none", put_off=False))
 
 
 @pytest.mark.parametrize("style", CHOICES["style"])

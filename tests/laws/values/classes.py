@@ -149,6 +149,8 @@ class {name}:
 
 def draw_model(draw: Draw) -> Value:
     name, item, field = draw.name, draw.item(), draw.edit("low", "high")
+    # On Python 3.11, pydantic refuses the standard library's TypedDict.
+    item = item._replace(definitions=item.definitions.replace("typing.TypedDict", "typing_extensions.TypedDict"))
     method = draw.pick(
         f"@pydantic.field_validator('{field}')\n    @classmethod\n    def cap(cls, x): return min(x, 5)",
         f"@pydantic.field_serializer('{field}')\n    def show(self, x): return f'<{{x}}>'",

@@ -1,6 +1,7 @@
 """Sends the values of a generated program, and writes what has arrived to a file that is named after `JOB_ID`."""
 
 import json
+import logging.handlers
 import os
 from concurrent.futures import ProcessPoolExecutor
 from multiprocessing import get_context
@@ -9,6 +10,7 @@ from pathlib import Path
 import probe
 
 import penstock
+import penstock.testing
 
 WAIT_S = 100
 
@@ -42,6 +44,24 @@ def run_jobs(rows):
             kind = "InvalidArgument" if isinstance(error, penstock.InvalidArgument) else "JobFailed"
             described = f"{kind}: {error}"
         found.append((number, described, probe.describe(make(), True), probe.describe(make(), True, False)))
+    _save(found)
+
+
+def run_events(rows):
+    found, warnings = [], logging.handlers.BufferingHandler(1000)
+    logging.getLogger("penstock").addHandler(warnings)
+    with penstock.testing.Broker() as broker, broker.connect() as client:
+        client.create_queue("events")
+        producer, consumer = client.producer("events"), client.consumer("events")
+        for number, annotation, make in rows:
+            warnings.flush()
+            try:
+                producer.send_json(make())
+                (message := consumer.receive(WAIT_S)).ack()
+                described = probe.describe(message.json(annotation), True)
+            except (penstock.InvalidArgument, ValueError) as error:
+                described = f"refused: {error}"
+            found.append((number, described, probe.describe(make(), True), bool(warnings.buffer)))
     _save(found)
 
 

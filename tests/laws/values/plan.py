@@ -15,7 +15,8 @@ KINDS = {name.removeprefix("draw_"): it for name, it in vars(classes).items() if
 }
 MODULES = (
     "abc", "attrs", "collections", "copy", "dataclasses", "datetime", "decimal", "enum", "functools", "numpy", "pandas",
-    "pathlib", "penstock", "probe", "pydantic", "time", "types", "typing", "uuid", "zoneinfo",
+    "pathlib", "penstock", "probe", "pydantic", "time", "types", "typing", "typing_extensions",
+    "uuid", "zoneinfo",
 )  # fmt: skip
 
 
@@ -25,7 +26,7 @@ class Plan:
     count: int = 50
     kind: str | None = None  # If this is set, all values are of one kind.
     only: int | None = None  # If this is set, only the value with this number is sent.
-    law: str | None = None  # If this is "executors" or "tasks", only that law is checked.
+    law: str | None = None  # If this is "executors", "tasks" or "events", only that law is checked.
 
     def __str__(self) -> str:
         return f"count={self.count}"

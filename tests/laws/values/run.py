@@ -4,11 +4,12 @@ import shutil
 from pathlib import Path
 
 from ..stage import Stage
+from .events import check_events
 from .executors import check_executors
 from .plan import Plan
 from .tasks import check_tasks
 
-CHECKS = {"executors": check_executors, "tasks": check_tasks}
+CHECKS = {"executors": check_executors, "tasks": check_tasks, "events": check_events}
 
 
 def play(plan: Plan, stage: Stage) -> dict[str, list[str]]:

@@ -1,0 +1,75 @@
+"""Leads `connect()` without an address to the broker of the running test.
+
+An application may cache its client, and create its queues only once. So a test broker stays open for as long as such a
+client is in use, just as the real broker would.
+"""
+
+from __future__ import annotations
+
+import atexit
+import gc
+import logging
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
+
+from ..client import factory
+from ..client.connection.async_methods import AsyncMethods
+from ..client.connection.base_connection import BaseConnection
+from ..client.connection.sync_methods import SyncMethods
+from ..client.messages import at_exit
+from .broker import Broker
+
+STILL_OPEN: Final = (
+    "a client that connect() has returned in an earlier test is still open, and uses the broker of that test; to see "
+    "its messages in this test, close it and clear the application's cache after each test"
+)
+
+log = logging.getLogger("penstock.testing")
+_kept: list[tuple[Broker, list[BaseConnection]]] = []
+
+
+@contextmanager
+def open_redirected_broker() -> Iterator[Broker]:
+    """Yield a broker, and close it once the clients that were redirected to it are no longer in use."""
+    broker = Broker()
+    redirect, before = factory.Redirect(broker.endpoints), factory.redirect
+    if _kept:
+        log.warning(STILL_OPEN)
+    factory.redirect = redirect
+    try:
+        yield broker
+    finally:
+        factory.redirect = before
+        for kept, connections in [*_kept]:
+            if not any(map(_is_open, connections)):
+                _kept.remove((kept, connections))
+                kept.close()
+        if used := _find_used(redirect.connections):
+            broker._end_test()
+            _kept.append((broker, used))
+        else:
+            broker.close()
+
+
+def _is_open(connection: BaseConnection) -> bool:
+    loop = getattr(connection, "_loop", None)
+    return connection.dead is None and not (loop is not None and loop.is_closed())
+
+
+def _find_used(connections: list[BaseConnection]) -> list[BaseConnection]:
+    """Return the open connections that a client, producer or other handle of the program still has."""
+    if not (still_open := [*filter(_is_open, connections)]):
+        return []
+    gc.collect()  # A dropped connection never disappears, because its thread refers to it.
+    handles = (each for each in gc.get_objects() if issubclass(type(each), SyncMethods | AsyncMethods))
+    used = {getattr(each, "_connection", None) for each in handles}
+    return [each for each in still_open if each in used]
+
+
+@atexit.register
+def _close_kept() -> None:
+    if _kept:
+        at_exit.finish()  # The last sends of the cached clients need their brokers.
+    while _kept:
+        _kept.pop()[0].close()
