@@ -27,14 +27,14 @@ SELECTOR_LOOP = "use a selector loop: asyncio.Runner(loop_factory=asyncio.Select
 class Redirect:
     """The test broker that stands in for the default broker, and the connections that were led there."""
 
-    def __init__(self, endpoints: list[str]) -> None:
+    def __init__(self, endpoints: list[str], inherited: str | None) -> None:
         self.endpoints = endpoints
         self.connections: list[BaseConnection] = []
-        self._variable = os.environ.get("PENSTOCK_ENDPOINT")
+        self._inherited = inherited  # The value that PENSTOCK_ENDPOINT had before the tests began.
 
     def applies(self, endpoint: object, token: str | None) -> bool:
-        """Return whether the program names no address. A token has one, and so has a variable that the test has set."""
-        return endpoint is None and token is None and os.environ.get("PENSTOCK_ENDPOINT") in (None, self._variable)
+        """Return whether the program names no address. A token has one, and so has a variable that a test has set."""
+        return endpoint is None and token is None and os.environ.get("PENSTOCK_ENDPOINT") in (None, self._inherited)
 
 
 redirect: Redirect | None = None  # The fixture `broker` sets this variable.

@@ -9,6 +9,7 @@ from __future__ import annotations
 import atexit
 import gc
 import logging
+import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
@@ -20,6 +21,7 @@ from ..client.connection.sync_methods import SyncMethods
 from ..client.messages import at_exit
 from .broker import Broker
 
+INHERITED: Final = os.environ.get("PENSTOCK_ENDPOINT")
 STILL_OPEN: Final = (
     "a client that connect() has returned in an earlier test is still open, and uses the broker of that test; to see "
     "its messages in this test, close it and clear the application's cache after each test"
@@ -33,7 +35,7 @@ _kept: list[tuple[Broker, list[BaseConnection]]] = []
 def open_redirected_broker() -> Iterator[Broker]:
     """Yield a broker, and close it once the clients that were redirected to it are no longer in use."""
     broker = Broker()
-    redirect, before = factory.Redirect(broker.endpoints), factory.redirect
+    redirect, before = factory.Redirect(broker.endpoints, INHERITED), factory.redirect
     if _kept:
         log.warning(STILL_OPEN)
     factory.redirect = redirect

@@ -51,7 +51,7 @@ class BaseMessage:
 
         With `cls`, such as a dataclass, a pydantic model or `list[Order]`, check the value and convert it to that type.
         Fields that a dataclass lacks are ignored, so that senders can add some. In a union such as `Paid | Shipped`,
-        exactly one class must fit and have all the fields.
+        exactly one class must fit. It must have all the fields, unless it has a `Literal` field as its tag.
 
         Raises `ValueError` if the body is not JSON, or does not fit `cls`. For the arguments of a job, use `arguments`.
         """

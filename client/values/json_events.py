@@ -16,13 +16,13 @@ from typing import Any, Final
 
 from ...common.errors import InvalidArgument
 from .plain_values import difference, fields_of, is_converted, is_model, to_plain
-from .rebuilding import Rebuilder, _is_time_of_pandas, _mismatch, _unwrapped
+from .rebuilding import Rebuilder, _filled_in, _hints_of_class, _is_time_of_pandas, _mismatch, _unwrapped
 from .type_checks import check_of, words_of
 
 JSON_TYPES: Final = frozenset({type(None), bool, int, float, str, list, dict})
 CHANGES: Final = (
-    "send_json has sent an event that message.json(%s) will not read as it was: %s. Avoid secret or excluded fields, "
-    "one-way aliases, and a validator or __post_init__ that changes a valid value. Otherwise send a dictionary"
+    "message.json(%s) will not read this event as it was sent: %s. Annotate each field with its exact class or a "
+    "union, and avoid secret fields, one-way aliases, and code that changes a valid value. Or send a dictionary"
 )
 
 log = logging.getLogger("penstock")
@@ -40,6 +40,10 @@ def to_json(value: Any) -> Any:
 
 def from_json(plain: Any, annotation: Any) -> Any:
     """Convert parsed JSON to the annotated type. Raises ValueError."""
+    if _is_record(type(annotation)):
+        raise InvalidArgument(
+            "json() has got an event instead of its class", f"write json({type(annotation).__name__})"
+        )
     try:
         return EventRebuilder(True).rebuild(plain, annotation, "the message")
     except InvalidArgument as error:
@@ -80,7 +84,7 @@ def _find_change(value: Any, plain: Any) -> str:
 
 
 def _is_json_form(sent: Any, arrived: Any) -> bool:
-    """Return whether a value has stayed plain JSON, as the annotation `Any` or a type variable asks."""
+    """Return whether a value has stayed plain JSON, which an annotation such as `Any` or `str` allows."""
     with suppress(TypeError):
         is_plain = type(arrived) in JSON_TYPES and type(sent) not in JSON_TYPES
         return is_plain and json.loads(json.dumps(_convert(sent))) == arrived
@@ -102,24 +106,26 @@ class EventRebuilder(Rebuilder):
         return made
 
     def _union(self, plain: Any, annotation: Any, where: str) -> Any:
-        """Rebuild a union. Of several classes, take the one that has all the fields, and preferably no others."""
+        """Rebuild a union. Of several classes, take the one that has all the fields, or else the one with the tag."""
         members = [_unwrapped(each) for each in typing.get_args(annotation)]
         records = [each for each in members if _is_record(typing.get_origin(each) or each)]
         if len(records) < 2 or not isinstance(plain, dict):
             return super()._union(plain, annotation, where)
-        fitting, reasons = [], []
+        fitting, tagged, reasons = [], [], []
         for member in records:
             try:
                 made = self.rebuild(plain, member, where)
             except InvalidArgument as error:
-                reasons.append(f"as {words_of(member)}, {error.message}")
+                reasons.append(f"as {words_of(member)}, {error}")
                 continue
             known = made.model_fields_set if is_model(type(made)) else fields_of(made).keys() & plain.keys()
             if len(known) >= len(plain):
                 fitting.append(made)
+            elif any(typing.get_origin(_hints_of_class(type(made)).get(name)) is typing.Literal for name in known):
+                tagged.append(made)
             else:
-                reasons.append(f"{words_of(member)} lacks a field of {', '.join(sorted(plain.keys() - known))}")
-        best = [each for each in fitting if len(fields_of(each)) == len(plain)] or fitting
+                reasons.append(f"{words_of(member)} has no field {', '.join(sorted(plain.keys() - known))}")
+        best = [each for each in fitting if len(fields_of(each)) == len(plain)] or fitting or tagged
         if len(best) > 1:
             names = " and ".join(type(each).__name__ for each in best)
             raise InvalidArgument(f"{where} fits {names}", 'give each class a field such as `kind: Literal["paid"]`')
@@ -131,12 +137,29 @@ class EventRebuilder(Rebuilder):
         try:
             return super()._key(key, annotation, where)
         except InvalidArgument:  # JSON has only strings as keys, also for floats and the numbers of enums.
-            return super()._key(json.loads(key), annotation, where)
+            with suppress(json.JSONDecodeError):
+                return super()._key(json.loads(key), annotation, where)
+            raise
 
     def _model(self, plain: Any, model: Any) -> Any:
         return model.model_validate_json(json.dumps(plain))
 
     def _record(self, plain: Any, annotation: Any, cls: Any, where: str) -> Any:
         if dataclasses.is_dataclass(cls) and isinstance(plain, dict):
-            plain = {each.name: plain[each.name] for each in dataclasses.fields(cls) if each.name in plain}
+            fields = dataclasses.fields(cls)
+            plain = {each.name: plain[each.name] for each in fields if each.name in plain}
+            for field in fields:
+                if field.name in plain and field.name not in _hints_of_class(cls):
+                    hint = "define or import that class at the top of the module, outside `if TYPE_CHECKING`"
+                    raise InvalidArgument(f"the type {field.type!r} of {where}.{field.name} cannot be found", hint)
+                if field.name not in plain and field.init and field.default is field.default_factory:  # It has neither.
+                    raise InvalidArgument(f"{where} lacks the field {field.name!r} of {cls.__name__}")
         return super()._record(plain, annotation, cls, where)
+
+    def _find_variables(self, annotation: Any, cls: Any) -> dict[Any, Any]:
+        """Also resolve the type variables of base classes, as in `class Paid(Envelope[Payment])`."""
+        given = super()._find_variables(annotation, cls)
+        for base in (base for each in cls.__mro__ for base in vars(each).get("__orig_bases__", ())):
+            inherited = super()._find_variables(base, typing.get_origin(base))
+            given = {name: _filled_in(hint, given) for name, hint in inherited.items()} | given
+        return given

@@ -190,13 +190,17 @@ class Rebuilder:
         merged(plain, made, restore_unset)
         return made
 
+    def _find_variables(self, annotation: Any, cls: Any) -> dict[Any, Any]:
+        """Return the types that an annotation gives to the type variables of its class."""
+        return dict(zip(getattr(cls, "__parameters__", ()), typing.get_args(annotation), strict=False))
+
     def _record(self, plain: Any, annotation: Any, cls: Any, where: str) -> Any:
         """Rebuild a dataclass, a named tuple or a TypedDict."""
         if _is_named_tuple(cls) and isinstance(plain, list | tuple) and len(plain) <= len(cls._fields):
             plain = dict(zip(cls._fields, plain, strict=False))
         if not isinstance(plain, dict):
             raise _mismatch(plain, annotation, where)
-        given = dict(zip(getattr(cls, "__parameters__", ()), typing.get_args(annotation), strict=False))
+        given = self._find_variables(annotation, cls)
         hints = {name: _filled_in(hint, given) for name, hint in _hints_of_class(cls).items()}
         fields = {each.name: each for each in dataclasses.fields(cls)} if dataclasses.is_dataclass(cls) else {}
         if fields and (unknown := plain.keys() - fields.keys()):

@@ -32,10 +32,13 @@ def test_both_clients_are_redirected(client):
             return await own.describe("test")
     assert asyncio.run(look())
 
-def test_explicit_addresses_stay(broker, monkeypatch):
+@pytest.fixture
+def own_address(monkeypatch):
+    monkeypatch.setenv("PENSTOCK_ENDPOINT", f"{REAL},{REAL}")
+
+def test_explicit_addresses_stay(own_address, broker):
     with penstock.connect(REAL) as own:
         assert list_names(own) == ["real"]
-    monkeypatch.setenv("PENSTOCK_ENDPOINT", f"{REAL},{REAL}")
     with penstock.connect() as own:
         assert list_names(own) == ["real"]
 

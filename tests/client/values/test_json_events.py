@@ -5,7 +5,7 @@ import enum
 import json
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
-from typing import Any, Literal
+from typing import Any, Generic, Literal, TypeVar
 from uuid import UUID
 
 import pydantic
@@ -82,6 +82,24 @@ class Loose:
     details: dict[str, Any]
 
 
+T = TypeVar("T")
+
+
+@dataclasses.dataclass
+class Envelope(Generic[T]):
+    content: T
+
+
+@dataclasses.dataclass
+class Notice(Envelope[Deleted]):
+    pass
+
+
+@dataclasses.dataclass
+class Unresolved:
+    part: "Missing"  # noqa: F821
+
+
 ORDER = Order(UUID(int=7), date(2030, 1, 2), [Line(Decimal("1.10"), {Size.SMALL: 2})])
 PAYMENT = Payment(orderId=UUID(int=7), at=datetime(2030, 1, 2, tzinfo=UTC), amount=Decimal("1.10"))
 
@@ -100,6 +118,7 @@ def carry(timed, monkeypatch):
 @pytest.mark.parametrize(
     ("value", "annotation"),
     [(ORDER, Order), (PAYMENT, Payment), ([ORDER], list[Order]), ({"a": PAYMENT}, dict[str, Payment | None])]
+    + [(Notice(Deleted(1)), Notice), (Envelope(ORDER), Envelope[Order])]
     + [(each, Deleted | Created | Closed) for each in (Deleted(1), Created(id=1), Closed(1))],
 )
 def test_an_event_arrives_as_it_was_sent(carry, caplog, value, annotation):
@@ -115,14 +134,21 @@ def test_the_bytes_are_those_of_the_controls(carry):
 
 def test_a_reader_ignores_the_fields_that_a_sender_has_added(carry):
     assert carry({"id": 1, "reason": "new"}).json(Deleted) == Deleted(1)
+    assert carry({"id": 1, "kind": "closed", "reason": "new"}).json(Deleted | Closed) == Closed(1)
 
 
 @pytest.mark.parametrize(
     ("value", "annotation", "words"),
     [
-        ({}, Deleted, "'id'"),
+        ({}, Deleted, "lacks the field 'id'"),
+        ({"part": {}}, Unresolved, "'Missing' of the message.part"),
+        ({"x": 1}, dict[date, int], "isoformat"),
         ({"id": "seven"}, Deleted, r"message\.id"),
-        ({"id": str(ORDER.id), "day": "2030-01-02", "lines": [{"price": "x"}]}, Order, r"lines\[0\]\.price"),
+        (
+            {"id": str(ORDER.id), "day": "2030-01-02", "lines": [{"price": "x", "sizes": {}}]},
+            Order,
+            r"lines\[0\]\.price",
+        ),
         ({"orderId": "x"}, Payment, "orderId"),
         ({"id": 1, "name": "x"}, Created | Renamed, "fits Created and Renamed"),
         ({"id": 1, "reason": "x"}, Created | Deleted, "reason"),
