@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import dataclasses
 import os
+import stat
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -358,3 +359,14 @@ def _check_keys(config: Config) -> None:
                     f"cluster.peer {peer.id} is at {endpoint}: other machines can reach it, and the nodes have no keys",
                     "let `penstock init --nodes HOST1,HOST2,HOST3` write the configuration of all nodes, with keys",
                 )
+
+
+def find_default() -> str | None:
+    """Return the name of the configuration file if the working directory has one. Raises OSError."""
+    try:
+        return "daemon.toml" if stat.S_ISREG(os.stat("daemon.toml").st_mode) else None
+    except FileNotFoundError:
+        return None
+    except PermissionError as error:
+        why = "this user cannot enter the working directory to look for daemon.toml, so run `cd /` first"
+        raise PermissionError(error.errno, why, os.getcwd()) from None

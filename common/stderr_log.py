@@ -7,6 +7,7 @@ thread does the writing.
 from __future__ import annotations
 
 import logging
+import os
 import sys
 import time
 from queue import Full, Queue
@@ -16,6 +17,10 @@ from typing import TextIO
 from .errors import visible
 
 LEVELS = ("debug", "info", "warning", "error")
+PRIORITIES = {logging.CRITICAL: "<2>", logging.ERROR: "<3>", logging.WARNING: "<4>", logging.INFO: "<6>"}
+TO_JOURNAL = (
+    "PENSTOCK_POOL_JOURNAL"  # A pool tells its ranks about the journal, since a launcher forwards their output.
+)
 LINES_MAX = 10_000  # The maximum number of buffered lines. Further lines are dropped.
 END_S = 1.0  # How long an exiting process waits for its last log lines to be written.
 
@@ -35,6 +40,7 @@ class BackgroundHandler(logging.Handler):
         self._stream = stream
         self._lines: Queue[str] = Queue(LINES_MAX)
         self._left_out = 0
+        self._is_journal = is_journal(stream)
         Thread(target=self._write, name="penstock log", daemon=True).start()
 
     def emit(self, record: logging.LogRecord) -> None:
@@ -42,7 +48,7 @@ class BackgroundHandler(logging.Handler):
         if self._left_out:
             line += f"\n    {self._left_out} earlier lines were dropped because stderr was not being read"
         try:
-            self._lines.put_nowait(line)
+            self._lines.put_nowait(add_priority(line, record.levelno) if self._is_journal else line)
             self._left_out = 0
         except Full:
             self._left_out += 1
@@ -63,6 +69,23 @@ class BackgroundHandler(logging.Handler):
                 pass
             finally:
                 self._lines.task_done()
+
+
+def is_journal(stream: TextIO) -> bool:
+    """Return whether systemd has connected a stream to its journal."""
+    try:
+        found = os.fstat(stream.fileno())
+    except (OSError, ValueError, AttributeError):
+        return False
+    return os.environ.get("JOURNAL_STREAM") == f"{found.st_dev}:{found.st_ino}"
+
+
+def add_priority(text: str, level: int) -> str:
+    """Start each line with the prefix of sd-daemon(3) for a level of `logging`, unless the text has such a prefix."""
+    if text[:1] + text[2:3] == "<>":
+        return text
+    prefix = next((each for least, each in PRIORITIES.items() if level >= least), "<7>")
+    return prefix + text.removesuffix("\n").replace("\n", f"\n{prefix}") + "\n" * text.endswith("\n")
 
 
 def line_formatter(prefix: str) -> logging.Formatter:

@@ -385,7 +385,8 @@ OPERATIONS = {
     "hold": _counted(ANYONE, lease_ms=Integer(1, limits.DELAY_MAX_MS)),
     # jobs
     "job_status": _uncounted(
-        JOB_READER, queue=NAME, offsets=ListOf(Integer(-1, limits.OFFSET_MAX), limits.STATUSES_MAX, 0)
+        JOB_READER, queue=NAME, offsets=ListOf(Integer(-1, limits.OFFSET_MAX), limits.STATUSES_MAX, 0),
+        term_ms=Optional(MOMENT),
     ),
     "job_ranges": _uncounted(JOB_READER, queue=NAME, offset=POSITION, count=Integer(1, limits.OFFSET_MAX)),
     "job_find": _uncounted(
@@ -534,7 +535,7 @@ OPERATIONS = {
         runs=Optional(ListOf(Row(queue=OTHER_NAME, task=Text()), limits.WANTED_MAX, 0), ()),
         path=Optional(Text(limits.PATH_MAX), ""),
         defaults=Optional(ListOf(Row(queue=OTHER_NAME, task=Text()), limits.SOURCES_MAX, 0), ()),
-        blocks=Optional(FLAG),
+        blocks=Optional(FLAG), confines=Optional(FLAG),
     ),
     "pool_failure": _uncounted(ANYONE, host=Text(), tasks=Text(), started_ms=MOMENT, why=Text()),
     "tasks_declare": _counted(

@@ -159,7 +159,8 @@ class Daemon:
             lost = self._write_and_send(node.turn(now_ms, received, lost, *from_peers))
             self._between_turns(now_ms)
             self.gc_schedule.look(now_ms, bool(received))
-        tell_systemd("STOPPING=1")
+        if not self._is_private:
+            tell_systemd("STOPPING=1")
         turn = node.close(clock.now_ms())
         store.commit(turn.writes)
         store.flush()
@@ -280,7 +281,8 @@ class Daemon:
             config.node.id, self.store.folder.absolute(), ",".join(self.client_socket.endpoints),
             node.context.state.applied, recovery_ms, config.storage.durability,
         )  # fmt: skip
-        tell_systemd("READY=1")
+        if not self._is_private:  # A private broker is not the service of the program that has started it.
+            tell_systemd("READY=1")
         if warning := explain_ignored_peers(node.raft, node.context.state, node.around.addresses):
             logger.warning("%s", warning)
         if (system := file_system_of(self.store.folder)).is_shared:

@@ -13,7 +13,7 @@ Part of the log is kept for lagging replicas, because a replica whose next entry
 
 from __future__ import annotations
 
-from collections import deque
+from bisect import bisect_left
 from typing import NamedTuple
 
 from ...peers.raft.log import RaftLog
@@ -66,8 +66,6 @@ class CheckpointPolicy:
         self.is_overdue = False
         self.retry_ms = 0
         self._rows_max = ROWS_MAX
-        # The log indexes of earlier checkpoints, oldest first. The log is kept from the first of them on.
-        self._kept_from = deque([self.log.floor])
         self._applied = covered
         self._applied_ms = now_ms  # The time at which the latest entry was applied.
         self._made_ms = now_ms - FULL_MS
@@ -98,13 +96,9 @@ class CheckpointPolicy:
         """Return the index up to which the log may be deleted after a checkpoint at `applied`."""
         if is_alone:
             return applied
-        kept_from = self._kept_from
-        kept_from.append(applied)
-        while len(kept_from) > 1 and (
-            applied - kept_from[0] > RETAIN_ENTRIES or self.log.bytes_after(kept_from[0]) > retain_bytes
-        ):
-            kept_from.popleft()
-        return max(kept_from[0], applied - KEPT_ENTRIES) if self.requested else kept_from[0]
+        lowest = max(self.log.floor, applied - (KEPT_ENTRIES if self.requested else RETAIN_ENTRIES))
+        indexes = range(lowest, applied)
+        return lowest + bisect_left(indexes, True, key=lambda at: self.log.bytes_after(at) <= retain_bytes)
 
     def made(self, taken: Checkpoint, is_alone: bool, floor_max: int, now_ms: int) -> None:
         """Record that a checkpoint was made.

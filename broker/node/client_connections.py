@@ -80,6 +80,7 @@ class ClientConnections:
         self.keys = keys
         self.node_keys = node_keys
         self._connections: dict[bytes, Connection] = {}
+        self._began_ms = context.now_ms  # A node creates this object anew when it becomes the primary.
 
     def caller(self, route: bytes, rule: Rule) -> Caller | None:
         """Return the user and rights of this connection, or None if authentication is disabled. Raises Unauthenticated.
@@ -248,7 +249,7 @@ class ClientConnections:
         return {
             "session": None if session is None else session.token, "last": 0 if session is None else session.last,
             "node": self.about["node"], "cluster": self.about["cluster"], "primary": self.about["primary"],
-            "revision": self.revision, **self.nodes(),
+            "revision": self.revision, **self.nodes(), **self._describe_term(session),
             "limits": {
                 "max_message": limits.max_message, "max_batch": limits.max_batch, "window": WINDOW,
                 "session_timeout_ms": limits.session_timeout_ms, "parked": limits.parked,
@@ -256,6 +257,14 @@ class ClientConnections:
             },
             **({"files": files} if (files := self.context.around.files) else {}),
         }  # fmt: skip
+
+    def _describe_term(self, session: Session | None) -> dict[str, Any]:
+        """Return where the primary's term began. A read-only connection to a cluster outlasts terms, and gets none."""
+        raft = self.context.raft
+        if not raft.is_primary or (session is None and len(raft.members.everyone) > 1):
+            return {}
+        is_forced = raft.member_history[-1][0] == raft.term_start - 1 > 0  # `force-new` has added one entry.
+        return {"term": [raft.term_start - is_forced, self._began_ms]}
 
     @property
     def revision(self) -> int:

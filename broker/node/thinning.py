@@ -18,6 +18,7 @@ from heapq import heappop, heappush
 from typing import Final
 
 from ...peers.entry import CorruptEntry, Entry, decode, encode_thinned, payload_of, payload_start
+from ...protocol.job_status import JobStatus
 from ...protocol.version import LONG_LIFE_PROTOCOL
 from ..queues.extents import EXTENTS
 from ..queues.outcomes import STEPS
@@ -30,6 +31,7 @@ from .needed_bodies import Holder, NeededBodies
 from .turn_context import TurnContext
 
 GAIN_BYTES = 2 << 10  # An entry is thinned if that frees this many bytes, and a third of its payload.
+DROPPED_GAIN_BYTES = 128  # The same if the entry has dropped messages, whose status keeps it for `result_ttl`.
 STEP_BYTES = 1 << 20  # The work of one turn, which takes about 2 ms. A larger entry is thinned in one piece.
 ROW_BYTES: Final = 4 << 10  # Looking up a row takes as long as thinning this many bytes.
 ITEM_BYTES: Final = 1 << 10  # The same for a range of offsets, or for a row that has been read already.
@@ -57,6 +59,7 @@ class Thinning:
         self._holders: dict[int, dict[Holder, None]] = {}
         self._due: OrderedDict[int, int] = OrderedDict()  # The entries to examine, with the time of their last change.
         self._young: list[int] = []  # A heap of the entries that wait for the floor to pass them.
+        self._dropping: set[int] = set()  # The entries in `_holders` that have dropped messages.
         self._cramped: set[int] = set()  # The entries whose thinned copies did not fit on the disk.
         self._changed: dict[bytes, bytes | None] = {}  # The earlier rows of the queues that are to be compared.
         self._scanning, self._noting, self._examining = deque[Work](), deque[Work](), deque[Work]()
@@ -178,20 +181,24 @@ class Thinning:
 
     def _note_step(self, key: bytes) -> Work:
         for index, outcomes in self._bodies.outcomes(key).items():
-            yield self._note(STEPS.table, key, index) + ITEM_BYTES * len(outcomes)
+            yield self._note(STEPS.table, key, index, outcomes[0].status == JobStatus.EXPIRED) + ITEM_BYTES * len(
+                outcomes
+            )
 
-    def _note(self, table: str, key: bytes, index: int) -> int:
+    def _note(self, table: str, key: bytes, index: int, has_dropped: bool = False) -> int:
         """Remember that a row refers to an entry, unless the entry is too small to thin. Return the cost."""
-        size = 0
+        size, gain = 0, min(GAIN_BYTES, DROPPED_GAIN_BYTES) if has_dropped else GAIN_BYTES
         if index not in self._holders:
             bounds = self._context.payload.known_bounds(index)
-            is_large = bounds is not None and bounds.bodies[-1] >= GAIN_BYTES
-            if not is_large and (size := len(self._disk.raw_entry(index) or b"")) < GAIN_BYTES:
+            is_large = bounds is not None and bounds.bodies[-1] >= gain
+            if not is_large and (size := len(self._disk.raw_entry(index) or b"")) < gain:
                 return ITEM_BYTES
             self._holders[index] = {}
             if index > self.floor:
                 heappush(self._young, index)
         self._holders[index][table, key] = None
+        if has_dropped:
+            self._dropping.add(index)
         self._examine_later(index)
         return ITEM_BYTES + size // 4
 
@@ -211,6 +218,7 @@ class Thinning:
             yield from self._examine(index)
             if not (index in self._shared or index in self._due or index in self._cramped):
                 del self._holders[index]
+                self._dropping.discard(index)
 
     def _examine(self, index: int) -> Work:
         self._examined, holders = index, self._holders[index]
@@ -233,7 +241,10 @@ class Thinning:
     def _thin(self, index: int, needed: RangeSet) -> int:
         """Thin an entry if that is worthwhile, and return the cost."""
         bounds = self._context.payload.known_bounds(index)
-        if (bounds is not None and not _is_sparse(bounds, needed)) or (raw := self._disk.raw_entry(index)) is None:
+        gain = min(GAIN_BYTES, DROPPED_GAIN_BYTES) if index in self._dropping else GAIN_BYTES
+        if (bounds is not None and not _is_sparse(bounds, needed, gain)) or (
+            raw := self._disk.raw_entry(index)
+        ) is None:
             return ROW_BYTES
         if needed.total >= body_count(raw, payload_start(raw)):
             return len(raw) // 4
@@ -241,11 +252,11 @@ class Thinning:
             payload = payload_of(index, raw)
         except CorruptEntry:  # A new checksum would hide the damage from the reader that has to report it (rule 24).
             return len(raw)
-        if _is_sparse(bounds := bounds or bounds_of(payload), needed):
+        if _is_sparse(bounds := bounds or bounds_of(payload), needed, gain):
             if list_due_bodies(self._context.state, decode(index, raw)):  # A retry needs the entry's command.
                 return len(raw)
             thinned = encode_thinned(index, raw, thin_payload(payload, bounds, needed), self.applied)
-            if len(raw) - len(thinned) < GAIN_BYTES:  # The size was in headers that later results depend on.
+            if len(raw) - len(thinned) < gain:  # The size was in headers that later results depend on.
                 return len(raw)
             if self._disk.can_write(self._turn_bytes + len(thinned)):
                 self._turn_bytes += len(thinned) + ROW_BYTES
@@ -256,7 +267,7 @@ class Thinning:
         return len(raw) + 64 * len(bounds.bodies) + 4 * ROW_BYTES
 
 
-def _is_sparse(bounds: Bounds, needed: RangeSet) -> bool:
+def _is_sparse(bounds: Bounds, needed: RangeSet, gain: int) -> bool:
     count = len(bounds.bodies) - 1
     size, nils = bounds.size(0, count), (count - needed.total) * (1 if bounds.headers is None else 2)
-    return size - nils - sum([bounds.size(*some) for some in needed]) >= max(GAIN_BYTES, size // 3)
+    return size - nils - sum([bounds.size(*some) for some in needed]) >= max(gain, size // 3)

@@ -188,6 +188,10 @@ class Outcomes:
             if start < stop:
                 yield part.part(start, stop)
 
+    def has_any(self, first: int, end: int) -> bool:
+        """Return whether an outcome of the jobs [first, end) may be stored, without reading it."""
+        return self._places.next_over(first, end) is not None
+
     def lowest(self) -> int | None:
         """Return a lower bound on the offsets of the stored outcomes, or None if there are no outcomes."""
         key = self._places.lowest()

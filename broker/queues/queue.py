@@ -277,7 +277,13 @@ class Queue:
         if self.deleted or (self.first_needed == self.next and self.outcomes.lowest() is None):
             self.submitters.clear()
         else:
-            self.submitters.save(self.first_known)
+            self.submitters.save(self.first_known, self.is_forgotten if self.kind == QUEUE else None)
+
+    def is_forgotten(self, first: int, end: int) -> bool:
+        """Return whether the jobs [first, end) have all finished, and have neither an outcome nor a record."""
+        if self.kind != QUEUE or self.groups[""].unfinished_between(first, end) or self.outcomes.has_any(first, end):
+            return False
+        return not any(record for _, _, record in self.job_records.along(first, end))
 
     def first_known(self) -> int:
         """Return the lowest offset for which a message or an outcome is still stored."""

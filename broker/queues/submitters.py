@@ -10,7 +10,8 @@ for permissions.
 
 Runs added since the last checkpoint are kept in memory. The checkpoint writes them as rows of up to RUNS_MAX runs,
 storing each distinct submitter and kind once. It also deletes the rows that precede the first message that is still
-known.
+known. A later row whose messages are all forgotten becomes a *gap*, a row with one run of an unknown submitter, and
+adjacent gaps are merged.
 """
 
 from __future__ import annotations
@@ -29,6 +30,7 @@ from ..rows.row_store import RowStore
 
 NAME_MAX = 100  # Client names are truncated to this many characters.
 RUNS_MAX = 1024  # The most runs (ranges of messages with the same submitter and job kind) that are stored in one row.
+SWEPT_ROWS = 4  # For each row that a checkpoint adds, it looks at so many older rows.
 UNKNOWN = ""
 Submitter: TypeAlias = str | tuple[str, int]  # A client's name, or (name, user id) if there are users.
 
@@ -67,7 +69,7 @@ class Submitters:
     the last message. After a restart it is None until the next message arrives.
     """
 
-    __slots__ = ("_firsts", "_origins", "_prefix", "_read", "_store", "_stored", "latest")
+    __slots__ = ("_firsts", "_origins", "_prefix", "_read", "_store", "_stored", "_swept", "latest")
 
     def __init__(self, queue_id: int, store: RowStore) -> None:
         # The submitter and job kind of the newest message. The kind is never a tuple with one item per message.
@@ -79,6 +81,7 @@ class Submitters:
         self._store = store
         # The first offset that each row on disk covers, or None if not loaded yet.
         self._stored: list[int] | None = None
+        self._swept = 0  # The next sweep starts at this offset.
         # The row that was last read from disk, as (its first offset, offsets at which the origin changes, origins).
         self._read: tuple[int, list[int], list[Origin]] = (-1, [], [])
 
@@ -149,9 +152,14 @@ class Submitters:
 
     # -- disk ---------------------------------------------------------------------------------------------------------
 
-    def save(self, first_known: Callable[[], int]) -> None:
-        """Add the new submitter records to the checkpoint, and delete those below the offset `first_known()`."""
+    def save(self, first_known: Callable[[], int], is_forgotten: Callable[[int, int], bool] | None) -> None:
+        """Add the new submitter records to the checkpoint, and delete those below the offset `first_known()`.
+
+        With `is_forgotten`, which judges a range of offsets, also delete a few of the later records.
+        """
         stored, write = self._cells_on_disk(), self._store.write
+        if is_forgotten is not None and len(stored) > 2:
+            self._sweep(is_forgotten, SWEPT_ROWS * (1 + len(self._firsts) // RUNS_MAX))
         for at in range(0, len(self._firsts), RUNS_MAX):
             firsts, origins = self._firsts[at : at + RUNS_MAX], self._origins[at : at + RUNS_MAX]
             numbers = {origin: number for number, origin in enumerate(dict.fromkeys(origins))}
@@ -167,6 +175,21 @@ class Submitters:
                 write("cells", self._key(first), None)
             del stored[:gone]
 
+    def _sweep(self, is_forgotten: Callable[[int, int], bool], count: int) -> None:
+        """Look at the next `count` rows on disk. `save` deletes the first row, and the last row has no end yet."""
+        stored, write = self._cells_on_disk(), self._store.write
+        at = max(1, bisect_right(stored, self._swept))
+        follows_gap = at < len(stored) and self._runs_on_disk(stored[at - 1])[1] == [NOWHERE]
+        for _ in range(min(count, len(stored) - 1 - at)):
+            is_gap = is_forgotten(stored[at], stored[at + 1])
+            if is_gap and follows_gap:
+                write("cells", self._key(stored.pop(at)), None)
+                continue
+            if is_gap:
+                write("cells", self._key(stored[at]), GAP)
+            at, follows_gap = at + 1, is_gap
+        self._swept, self._read = stored[at - 1] if at < len(stored) - 1 else 0, (-1, [], [])
+
     def clear(self) -> None:
         """Delete all submitter records, because the queue has no message or outcome left."""
         for first in self._cells_on_disk():
@@ -175,6 +198,7 @@ class Submitters:
 
 
 NOWHERE = Origin(UNKNOWN, None)
+GAP = msgpack.packb(([], [0], [UNKNOWN]))
 
 
 def _packed(origin: Origin) -> Any:

@@ -24,6 +24,7 @@ from .payload import NIL, Bounds, Part, bounds_of, join_payload
 
 # The most message positions that are cached for all payloads together. They take about 8 MiB.
 WEIGHT_MAX: Final = 1 << 20
+ENTRY_WEIGHT: Final = 72  # The objects of one cached payload take as much memory as this many positions.
 # A hard limit on the bytes that one pull delivers. Sizes are estimated from each batch's average, so the requested
 # limit can be exceeded.
 DELIVERY_BYTES: Final = 2 * ANSWER_BYTES
@@ -106,7 +107,7 @@ class PayloadReader:
             if self._weight > WEIGHT_MAX:
                 self._bounds, self._weight = {}, 0
             self._bounds[index] = found = bounds_of(payload)
-            self._weight += found.weight
+            self._weight += found.weight + ENTRY_WEIGHT
             self.state.work += found.weight // 16
         return found
 
@@ -119,7 +120,7 @@ class PayloadReader:
         self._kept_bytes -= len(self._kept.pop(index, b""))
         self.large.pop(index, None)
         if (bounds := self._bounds.pop(index, None)) is not None:
-            self._weight -= bounds.weight
+            self._weight -= bounds.weight + ENTRY_WEIGHT
 
     def has_body(self, index: int, at: int) -> bool:
         """Return whether an entry still has the body at position `at`. Thinning drops those of finished messages."""

@@ -124,7 +124,7 @@ def _are_own_offsets(state: State, user: int, args: Args) -> bool:
     for offset in sorted({*args["offsets"]}):
         if checked <= offset < queue.next:
             ((_, checked, submitter),) = islice(queue.submitters.users(offset, queue.next), 1)
-            if submitter != user:
+            if submitter != user and (submitter or not queue.is_forgotten(offset, checked)):
                 return False
     return True
 
@@ -134,9 +134,9 @@ def _is_own_range(state: State, user: int, name: str, first: int, end: int) -> b
     queue = state.queues.get(name)
     if queue is None:
         return True
-    for _, _, submitter in queue.submitters.users(max(first, queue.first_known()), min(end, queue.next)):
+    for start, stop, submitter in queue.submitters.users(max(first, queue.first_known()), min(end, queue.next)):
         state.work += 1  # In the worst case, every job has a different submitter.
-        if submitter != user:
+        if submitter != user and (submitter or not queue.is_forgotten(start, stop)):
             return False
     return True
 
@@ -353,7 +353,7 @@ def _denied(state: State, caller: Caller, op: str, queue: NamedQueue) -> Permiss
     message = f"{caller.name} may not {verb} {name}"
     if queue.own in caller.on(name):
         message = f"this is not {caller.name}'s own, and {message}"
-    if hint := scope_hint(caller, right, name):
+    if hint := next(filter(None, (scope_hint(caller, each, name) for each in known)), ""):
         return PermissionDenied(message, f"{hint} to create it first" if verb == "create" else hint)
     user = state.access.users.get(caller.user)
     own = [role for role in user.roles if role not in ROLES] if user is not None else []

@@ -90,6 +90,15 @@ class Jobs:
             return info | {"status": JobStatus.QUEUED}
         return info | {"attempt": span.attempt, "failures": span.failures, "status": status}
 
+    def find_submitted_ms(self, offset: int) -> int:
+        """Return the log time at which a job was submitted, or 0 if it is not known."""
+        if offset >= self.queue.next:
+            return 0
+        if not self.group.has_ended(offset):
+            return self.queue.extents.at(offset).stamp_ms
+        outcome = self.queue.outcomes.at(offset)
+        return 0 if outcome is None else outcome.submitted_ms
+
     def lease_at(self, offset: int) -> Lease | None:
         """Return the lease that holds a message, or None if the message is not leased."""
         at = self._leased_span_index(offset)

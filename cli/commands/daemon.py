@@ -25,7 +25,7 @@ from click.core import ParameterSource
 
 from ...broker import config_file
 from ...broker.config import CLUSTER_FILE, Config, Pool, key_path
-from ...common.errors import InvalidArgument, NotFound
+from ...common.errors import InvalidArgument, NotFound, PenstockError
 from ...common.stderr_log import log_to_stderr
 from ...common.system import system
 from ...protocol.headers import COMMAND, pool_option
@@ -262,7 +262,8 @@ def up(
         if web and find_spec("fastapi") is not None:
             _start_console(source, settings, endpoint, is_service=bool(requires))
 
-    return _with_pools(source, settings, (pool,), ready, "+".join(shown), _flags(for_pool), confined)
+    of_members = _confine_members(source, settings, plan, join) if allow_commands and not allow else None
+    return _with_pools(source, settings, (pool,), ready, "+".join(shown), _flags(for_pool), confined, of_members)
 
 
 def _is_joining(settings: Config) -> bool:
@@ -302,7 +303,7 @@ def configured(
     config: str | None, data: str | None, listen: tuple[str, ...], advertise: str | None = None
 ) -> tuple[str | None, Config]:
     """Return the configuration file's path (None if there is none) and its settings, with command-line overrides."""
-    source = config or (CONFIG_FILE if Path(CONFIG_FILE).is_file() else None)
+    source = config or config_file.find_default()
     settings = Config() if source is None else config_file.load(source)
     return source, config_file.override(settings, data, listen, advertise)
 
@@ -434,6 +435,14 @@ def _confinement(source: str | None, settings: Config, plan: PoolPlan, join: str
     return Confinement(data, key_path(settings, source), plan.tasks, source, join)
 
 
+def _confine_members(source: str | None, settings: Config, plan: PoolPlan, join: str | None) -> Confinement | None:
+    """Return what confines the commands of users who are not admins. If this host cannot, the supervisor names them."""
+    try:
+        return _confinement(source, settings, plan, join)
+    except (PenstockError, OSError):
+        return None
+
+
 def _with_pools(
     source: str | None,
     settings: Config,
@@ -442,6 +451,7 @@ def _with_pools(
     pool_name: str = "",
     flags: Sequence[str] = (),
     confined: Confinement | None = None,
+    of_members: Confinement | None = None,
 ) -> int:
     from ..local.private_daemon import DaemonEnded
     from ..local.supervisor import supervise
@@ -454,7 +464,7 @@ def _with_pools(
         data = Path(settings.node.data)
         return supervise(
             arguments, data, pools, others, ready, key_file, settings.has_users, pool_name, flags, confined,
-            settings.node.listen, _is_joining(settings),
+            settings.node.listen, _is_joining(settings), of_members,
         )  # fmt: skip
     except DaemonEnded as ended:
         if ended.exit_code < 0 or click.get_current_context().obj.json:

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import io
+import signal
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from ...common.errors import InvalidArgument
+from ...common.errors import Interrupted, InvalidArgument
 from ...common.text.decoding import byte_lines, is_wide, read_bytes
 from ...protocol.headers import KEY
 from ..common import output
@@ -22,6 +25,7 @@ from ..common.positions import position
 
 if TYPE_CHECKING:
     from ...client import Consumer, Message
+    from ...client.messages.in_order import Sent
     from ...client.messages.replay import Start
 
 NO_MESSAGE = 6  # The exit code of a pull that received no message.
@@ -43,9 +47,11 @@ TAKE = 1000  # The maximum number of messages to receive in one request.
 def push(options: Options, /, name: str, body: str | None, file: Path | None, once: str | None, **values: Any) -> None:
     """Publish messages to a queue or topic.
 
-    BODY is the message. Pass `-` to publish each line of stdin as a message. The command returns when the broker has
-    confirmed all messages. If the queue fills up first, the error gives the last line that was stored, and no later
-    line is stored.
+    BODY is the message. Pass `-` to publish each line of stdin as a message, within a second of its arrival. With
+    --once, lines wait until there are 5,000 of them or 1 MiB, or until the input ends.
+
+    The command returns when the broker has confirmed all messages. If the queue fills up first, or if you stop the
+    command, it gives the last line that was stored, and no later line is stored.
 
     For a topic, the only message options allowed are --header, --key, --once and --file.
 
@@ -65,11 +71,8 @@ def push(options: Options, /, name: str, body: str | None, file: Path | None, on
     with options.connect() as client, client.producer(name) as producer:
         one = (body or "").encode(errors="surrogateescape") if file is None else read_bytes(file, client.max_message)
         if body == "-":
-            stdin = sys.stdin.buffer
-            convert = "iconv -f UTF-16 -t UTF-8 | " if is_wide(stdin) else ""
-            read = byte_lines(stdin, size_max=client.max_message)
-            with output.counted(read, "lines") as lines, stored_lines(once, before_tail=convert):
-                found = producer.send_all(lines, once=once, timeout=options.timeout, **chosen)
+            send_all = partial(producer.send_all, once=once, timeout=options.timeout, **chosen)
+            found = _send_stdin(send_all, once, client.max_message, options.json)
             (sent, last), before = found, found.repeated
         elif once is not None:
             found = producer.send_all([one], once=once, timeout=options.timeout, **chosen)
@@ -84,6 +87,28 @@ def push(options: Options, /, name: str, body: str | None, file: Path | None, on
             now = sent - before
             summary = "1 message published" if now == 1 else f"{now} messages published"
             output.note(f"{summary}; {before} had been published before" if before else summary)
+
+
+def _send_stdin(send_all: Callable[..., Sent], once: str | None, size_max: int, as_json: bool) -> Sent:
+    """Publish the lines of stdin. After a signal, say which line was stored last, and exit."""
+    from ..common.arriving_lines import READ_BYTES, ArrivingInput, send_arriving  # Imported late to keep startup fast.
+
+    source, convert = ArrivingInput(sys.stdin.buffer), ""
+    signals, stdin = stop_by_signal(source.stop), io.BufferedReader(source, READ_BYTES)
+    try:
+        convert = "iconv -f UTF-16 -t UTF-8 | " if is_wide(stdin) else ""
+        read = byte_lines(stdin, size_max=size_max)
+        with output.counted(read, "lines") as lines, stored_lines(once, before_tail=convert):
+            sent = send_arriving(source, lines, send_all) if once is None else send_all(lines)
+        if not signals:
+            return sent
+        stored = (
+            f"lines 1 to {sent.messages} are stored" if sent.messages else ""
+        )  # The signal has ended the input too.
+    except Interrupted as error:
+        stored = error.hint if error.stored else ""
+    output.warn(f"a signal has stopped the command, and {stored or 'no line is stored'}", as_json)
+    raise click.exceptions.Exit(SIGNALLED + (signals[0] if signals else signal.SIGINT))
 
 
 @click.command(cls=Command)

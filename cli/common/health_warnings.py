@@ -13,6 +13,7 @@ from ...client.alerts import name_node
 from ...common.errors import InvalidArgument, NotFound, PenstockError
 from ...common.units import age_text, moment_text
 from ...protocol.headers import pool_option
+from .exposure import warn_of_exposure
 
 if TYPE_CHECKING:
     from ...client import Client
@@ -28,7 +29,7 @@ def find_warnings(client: Client) -> Iterator[str]:
     from ...client.connection.operations import pool_offers  # Imported late to keep startup fast.
 
     offers = client._run(pool_offers())
-    for check in (_check_code, _check_tokens, _check_waits):
+    for check in (_check_code, _check_tokens, _check_waits, _check_exposure):
         yield from check(client, offers)
     for it in client.status().get("failing_pools", ()):
         text = f"the pool of {it['tasks']} on {it['host']} keeps failing to start: {it['why']} (see that host's log)"
@@ -71,6 +72,13 @@ def _check_waits(client: Client, offers: Sequence[PoolOffer]) -> Iterator[str]:
                 f"{job} has failed on {it.info.host}, and its last attempt waits up to {age_text(left_ms / 1000)} "
                 f"for a free rank on {' or '.join(hosts)} (penstock {command})"
             )
+
+
+def _check_exposure(client: Client, offers: Sequence[PoolOffer]) -> Iterator[str]:
+    for it in offers if client._connection.credentials is not None else ():
+        queues = {queue for queue, task in it.runs if pool_option(task)}
+        if queues and it.info.user is None and not it.confines:
+            yield from warn_of_exposure(client, f"the pool {it.info.name} on {it.info.host}", queues)
 
 
 def _check_tokens(client: Client, offers: Sequence[PoolOffer]) -> Iterator[str]:

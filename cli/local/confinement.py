@@ -2,10 +2,13 @@
 
 That pool runs code that any user can choose. So it connects as its own user, which can access only the pool's queues.
 It also runs in Linux namespaces that hide the node's data directory, the node's key and the owner's logins.
+
+With only `--allow-commands`, the pool keeps the node's key, and confines the commands of users who are not admins.
 """
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import subprocess
@@ -16,8 +19,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from ...broker import config_file
+from ...common.durable_file import write_durably
 from ...common.errors import AlreadyExists, InvalidArgument, NoQuorum, NotFound, Timeout
 from ...common.system import system
+from ...compute.calls import member_commands
 from ..common.exit_codes import Refused
 from . import hiding
 from .node_folder import connect_with, node_token
@@ -29,6 +34,7 @@ if TYPE_CHECKING:
 
 NAME: Final = "penstock-up"  # The name of the pool's user, role and token.
 ROLE: Final = re.compile(f"{NAME}(-[0-9a-f]{{8}})?")  # In a cluster, each node has its own role.
+COMMANDS_FILE: Final = "confinement.json"
 CONNECT_S: Final = 2.0
 
 
@@ -77,6 +83,12 @@ class Confinement:
             "PENSTOCK_TOKEN_FILE": "",
             "PENSTOCK_CONTEXT": "",
         }
+
+    def publish(self) -> None:
+        """Let the pools that start from now on confine single commands, and tell running pools about new secrets."""
+        file, (_, variables) = self._data / COMMANDS_FILE, self.command
+        write_durably(file, json.dumps([self._hiding([]), variables]).encode())
+        os.environ[member_commands.VARIABLE] = str(file.absolute())
 
     def replaced_secrets(self) -> list[str]:
         """Return the secret files that are new or replaced since the last call. A running pool can read them.

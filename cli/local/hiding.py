@@ -10,11 +10,14 @@ from __future__ import annotations
 
 import ctypes
 import os
+import signal
 import sys
 from collections.abc import Sequence
 
 _CLONE_NEWNS, _CLONE_NEWUSER = 0x20000, 0x10000000
 _MS_RDONLY, _MS_BIND = 1, 4096
+PASSED = b"PENSTOCK_PASSED_"  # See `compute/calls/member_commands.py`.
+CANNOT_START = 126
 
 
 def hide(paths: Sequence[str]) -> None:
@@ -44,10 +47,23 @@ def _check(result: int, what: str) -> None:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), what)
 
 
+def _find_command(words: list[str]) -> tuple[list[str], dict[bytes, bytes]]:
+    """Return the words and variables of the command. With PASSED, the caller has kept them from this process."""
+    passed = {name.removeprefix(PASSED): value for name, value in os.environb.items() if name.startswith(PASSED)}
+    name = passed.pop(b"", None)
+    return (words, {**os.environb}) if name is None else ([os.fsdecode(name), *words[1:]], passed)
+
+
 if __name__ == "__main__":
     end = sys.argv.index("--")
     try:
         hide(sys.argv[1:end])
     except OSError as error:
         sys.exit(f"{error.filename}: {error.strerror}")
-    os.execv(sys.argv[end + 1], sys.argv[end + 1 :])
+    for number in signal.SIGPIPE, signal.SIGXFSZ:  # Python ignores these signals, and the command would inherit that.
+        signal.signal(number, signal.SIG_DFL)
+    try:
+        os.execve(sys.argv[end + 1], *_find_command(sys.argv[end + 1 :]))
+    except OSError as error:
+        sys.stderr.write(f"{sys.argv[end + 1]} cannot be started: {error.strerror}\n")
+        sys.exit(CANNOT_START)

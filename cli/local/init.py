@@ -100,7 +100,8 @@ def _write_units(directory: Path, is_copied: bool) -> None:
     folders = [path.parent for path in sorted(directory.glob(f"node-*/{EXAMPLE}"))] or [directory]
     install_dir = INSTALL_DIR if is_copied else directory.absolute()
     for folder in folders:
-        if any((data := folder / load(folder / EXAMPLE).node.data).glob("*")) and data != Path(DATA):
+        named = Path(load(folder / EXAMPLE).node.data)
+        if not named.is_absolute() and any((data := folder / named).glob("*")):
             output.note(
                 f"warning: {data} has data, which this unit and the new {EXAMPLE} do not use. Move it to {DATA}, or "
                 f"set `data` in {EXAMPLE} back and run `penstock up --systemd` instead"

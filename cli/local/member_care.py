@@ -30,7 +30,7 @@ from .port_checks import first_unreachable
 log = logging.getLogger("penstock")
 
 NODES: Final = 3
-ADMIN: Final = "admin"
+ADMIN: Final = "admin"  # The name of the first user, and of the role.
 INVITATION: Final = "invitation"  # The name of the token, and of its file in the data directory.
 LOGIN: Final = "penstock-node-{}"  # The name of the token for the person who runs a node.
 CONNECT_S: Final = 15.0
@@ -74,11 +74,14 @@ class MemberCare:
     def _look(self, client: Client) -> None:
         members, node = client.cluster().members, self._config.node.id
         save_login(client, node, host_of(self._config), self._is_founding)
-        names = {token.name for token in client.users.tokens(ADMIN)}
+        admins = _list_admins(client)
+        tokens = [token for token in client.users.tokens() if token.user in admins]
+        names = {token.name for token in tokens}
         is_complete = sum(it.voter for it in members) >= NODES
         if is_complete and not self._is_complete:
-            for name in filter(re.compile(rf"{INVITATION}(-\d+)?").fullmatch, names):
-                _revoke(client, name, ADMIN)
+            for token in tokens:
+                if re.fullmatch(rf"{INVITATION}(-\d+)?", token.name):
+                    _revoke(client, token.name, token.user)
             (self._data / INVITATION).unlink(missing_ok=True)
             log.info("the cluster has three voting nodes")
             others = [it for it in members if it.connected and it.node != node]
@@ -150,13 +153,25 @@ def revoke_tokens_of(client: Client, member: MemberInfo) -> None:
     """Revoke the tokens that were created for a node that has been removed."""
     if client._connection.credentials is not None:
         _revoke(client, f"{POOL_USER} {(member.public_key or '')[:16]}", POOL_USER)
-        _revoke(client, LOGIN.format(member.node), ADMIN)
+        _revoke_from_owners(client, LOGIN.format(member.node))
 
 
 def _new_token(client: Client, name: str, ttl: str | None = None) -> Token:
-    _revoke(client, name, ADMIN)
-    token = Token.parse(client.users.add_token(name, ttl=ttl, user=ADMIN))
+    _revoke_from_owners(client, name)
+    token = Token.parse(client.users.add_token(name, ttl=ttl, user=_list_admins(client)[0]))
     return token._replace(address=published_address(client._connection))
+
+
+def _list_admins(client: Client) -> list[str]:
+    """Return the names of the enabled admins, with the first user first. The broker always keeps one of them."""
+    names = (user.name for user in client.users.list() if ADMIN in user.roles and not user.disabled)
+    return sorted(names, key=lambda name: (name != ADMIN, name))
+
+
+def _revoke_from_owners(client: Client, name: str) -> None:
+    for token in client.users.tokens():
+        if token.name == name and (name != INVITATION or token.user in _list_admins(client)):
+            _revoke(client, name, token.user)
 
 
 def _revoke(client: Client, name: str, user: str) -> None:

@@ -85,7 +85,7 @@ class PrivateDaemon(Started):
             config.write_text(self._settings, encoding="utf-8")
         with self.log.open("ab") as log:
             arguments = ["serve", "--config", str(config), "--data", str(self.data), "--listen", self.listen]
-            self._process = spawn(arguments, log, self.program)
+            self._process = spawn(arguments, log, self.program, {"NOTIFY_SOCKET": ""})
         return self._process
 
     def wait(self, patience_s: float = START_S) -> int:

@@ -75,8 +75,8 @@ def _endpoints(options: Options, folder: str | None) -> Sequence[str]:
 def _of_working_directory() -> Sequence[str]:
     from ...broker import config_file  # Imported late to keep startup fast.
 
-    source = Path("daemon.toml")
-    settings = config_file.load(str(source)) if source.is_file() else Config()
+    source = config_file.find_default()
+    settings = Config() if source is None else config_file.load(source)
     data = Path(settings.node.data)
     return (data / ENDPOINT_FILE).read_text().splitlines() if has_daemon(data) else ()
 

@@ -31,15 +31,17 @@ from typing import Final
 from ...broker.config import Pool
 from ...broker.storage.late_files import LateFiles
 from ...client.login.starting_pools import announce_pool
+from ...common.errors import PenstockError
 from ...compute.pool.launcher import MPI_IS_OPTIONAL
 from ...compute.pool.registry import pool_status, retire_pool
 from ...compute.process.forked import Child, dismiss
 from ...compute.process.process_table import how_it_ended
 from ..common.exit_codes import SIGNALLED, Refused
+from ..common.exposure import warn_of_exposure
 from ..common.options import DEFAULT_ENDPOINT
-from .confinement import Confinement
+from .confinement import CONNECT_S, Confinement
 from .forked_commands import start_command
-from .node_folder import ENDPOINT_FILE, has_daemon, node_token
+from .node_folder import ENDPOINT_FILE, connect_with, has_daemon, node_token
 from .private_daemon import wait_listening
 from .processes import PENSTOCK, STOP_S, stop
 
@@ -148,6 +150,7 @@ def supervise(
     confined: Confinement | None = None,
     listen: Sequence[str] = (),
     is_joining: bool = False,
+    of_members: Confinement | None = None,
 ) -> int:
     """Run a broker and `pools` until SIGTERM or SIGINT, or until the broker exits. Return the broker's exit code.
 
@@ -162,7 +165,8 @@ def supervise(
     instead. `has_users` makes the pools wait until the broker has created its users. `pool_name` replaces the name that
     a pool derives from its queues, and `flags` are extra options for the pools. Clients of the endpoints
     `listen` wait for missing queues until the pools are ready, or until a pool has exited. If the node `is_joining`,
-    its broker may wait for a third host, so the pools start without it.
+    its broker may wait for a third host, so the pools start without it. `of_members` confines the commands of users who
+    are not admins.
     """
     refuse_second(data, [tasks for pool in pools for tasks in pool.tasks])
     file = data / ENDPOINT_FILE
@@ -170,6 +174,7 @@ def supervise(
     starting, is_starting = ExitStack(), True
     starting.enter_context(announce_pool(listen))
     daemon = start_command(serve)
+    os.environ.pop("NOTIFY_SOCKET", None)  # Only the broker speaks for the service, and not what a task starts.
     pool_processes: list[_PoolProcess] = []
     signals = _Signals()
     try:
@@ -181,12 +186,18 @@ def supervise(
         endpoints = [endpoint, *(other for other in others if other != endpoint)]
         pool_processes = _pool_processes(pools, endpoints, pool_name, flags, confined)
         has_key, files = False, LateFiles(data)
+        is_exposed = not (confined or of_members) and any(it.allow or it.allow_commands for it in pools)
         while not signals.is_stopping and daemon.poll() is None:
             if key_file is not None and not has_key:
                 files.look()
                 has_key = _give_token(data, key_file, files) if confined is None else confined.make_token()
+                has_key = has_key and (of_members is None or _publish(of_members))
+            if has_key and of_members is not None and of_members.replaced_secrets():
+                of_members.publish()
+            if has_key and is_exposed and _queues_of_all(pool_processes) is not None:
+                is_exposed = not _log_exposure(data, key_file, pool_processes)
             _hide_replaced_secrets(confined, pool_processes)
-            for each in pool_processes if has_key or not (has_users or confined) else ():
+            for each in pool_processes if has_key or not (has_users or confined or of_members) else ():
                 each.restart_if_ended(time.monotonic())
             queues = _queues_of_all(pool_processes) if is_starting or ready is not None else None
             if queues is not None or any(each.failures for each in pool_processes):
@@ -195,7 +206,8 @@ def supervise(
             if ready is not None and queues is not None:
                 ready(endpoint, queues)
                 ready = None
-            is_calm = confined is None and ready is None and all(each.process for each in pool_processes)
+            is_calm = not (confined or of_members or ready or (has_key and is_exposed))
+            is_calm = is_calm and all(each.process for each in pool_processes)
             signals.wait(START_POLL_S if is_starting else None if is_calm else POLL_S)
         if not signals.is_stopping:
             log.error("the broker (process %d) %s; its pools are stopped", daemon.pid, how_it_ended(daemon.returncode))
@@ -258,6 +270,25 @@ def _hide_replaced_secrets(confined: Confinement | None, pool_processes: Sequenc
         for each in pool_processes:
             if each.process is not None and not retire_pool(each.process.pid, _state_dir()):
                 each.process.terminate()
+
+
+def _publish(of_members: Confinement) -> bool:
+    if has_token := of_members.make_token():
+        of_members.publish()
+    return has_token
+
+
+def _log_exposure(data: Path, key_file: Path | None, pool_processes: Sequence[_PoolProcess]) -> bool:
+    """Log the users who can act as admin through these pools. Return False if the broker has not answered."""
+    if key_file is None or (token := node_token(data, key_file)) is None:
+        return False
+    with suppress(PenstockError), connect_with(token, CONNECT_S) as client:
+        for each in pool_processes:
+            if any(word.startswith("--allow") for word in each.arguments):
+                for text in warn_of_exposure(client, f"the pool of {each.tasks}", _queues_of_all([each]) or ()):
+                    log.warning("%s", text)
+        return True
+    return False
 
 
 def _give_token(data: Path, key_file: Path, files: LateFiles) -> bool:

@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 from typing import Final
 
+from ..common import output
 from .node_folder import EXAMPLE, write
 
 UNIT_FILE: Final = "penstock.service"
@@ -25,7 +26,7 @@ Wants=network-online.target
 [Service]
 Type=notify
 NotifyAccess=all
-ExecStart={program} serve --config {config} --data {data}
+ExecStart={program} serve --config {config}{data}
 ExecReload=/bin/kill -HUP $MAINPID
 # A start that reads a long log can take minutes.
 TimeoutStartSec=infinity
@@ -49,8 +50,8 @@ StateDirectoryMode=0700
 RuntimeDirectory=penstock
 
 # What the broker and its pools may not do. `systemctl edit penstock` changes it: pools that use GPUs need
-# PrivateDevices=no, and tasks that write files elsewhere need ReadWritePaths=FOLDER.
-ProtectSystem=strict
+# PrivateDevices=no, and tasks that write files elsewhere need ReadWritePaths=FOLDER. So does a new `data`.
+ProtectSystem=strict{writable}
 ProtectHome={home}
 PrivateTmp=yes
 PrivateDevices=yes
@@ -87,19 +88,36 @@ def write_unit(folder: Path, install_dir: Path) -> Path:
 
     `install_dir` is the path that `folder` will have when the broker runs. Return the path of the unit file.
     """
+    from ...broker.config_file import load
+
+    # Record the data directory in the configuration, where commands such as `backup` and `user password` find it too.
+    config = folder / EXAMPLE
+    write(config, config.read_text(encoding="utf-8").replace(EXAMPLE_DATA, f'data = "{DATA}"', 1))
+    data = Path(load(config).node.data)
+    # Units before 0.9.0 ignored `data`, so the broker's data may be in DATA, whatever the file says.
+    is_obeyed = data == Path(DATA) or (data.is_absolute() and not _may_have_data(Path(DATA)))
+    if not is_obeyed:
+        output.note(
+            f"warning: this unit uses {DATA}, but {config} names {data}. To use another directory, move the data, give "
+            "its absolute path as `data`, and write the unit again"
+        )
     # Do not resolve symlinks, which would lead out of the virtual environment.
     program = Path(os.path.abspath(sys.executable)).with_name("penstock")
-    in_home = any(path.is_relative_to(home) for path in (program, install_dir) for home in HOMES)
+    in_home = any(path.is_relative_to(home) for path in (program, install_dir, data) for home in HOMES)
     unit = folder / UNIT_FILE
     write(
         unit,
         UNIT.format(
             program=shlex.quote(str(program)), config=shlex.quote(str(install_dir / EXAMPLE)),
-            home="read-only" if in_home else "yes", data=DATA,
+            home="read-only" if in_home else "yes", data="" if is_obeyed else f" --data {DATA}",
+            writable=f"\nReadWritePaths={shlex.quote(str(data))}" * (is_obeyed and data != Path(DATA)),
         ),
     )  # fmt: skip
-    # Record the data directory in the configuration, so that commands such as `backup` and `user password` find it
-    # through --config.
-    config = folder / EXAMPLE
-    write(config, config.read_text(encoding="utf-8").replace(EXAMPLE_DATA, f'data = "{DATA}"', 1))
     return unit
+
+
+def _may_have_data(folder: Path) -> bool:
+    try:
+        return "data.mdb" in os.listdir(folder)
+    except OSError as error:
+        return not isinstance(error, FileNotFoundError)

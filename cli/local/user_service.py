@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import pwd
 import re
+import shlex
 import socket
 import subprocess
 import time
@@ -102,7 +103,7 @@ def install(data: Path, config: str | None, required: Sequence[Path]) -> None:
         f"    its log:        {log}\n"
         f"    or else:        {log_as_root}\n"
         f"    more variables: systemctl --user edit {name}\n"
-        f"    uninstall:      systemctl --user disable --now {name}"
+        f"    uninstall:      systemctl --user disable --now {name} && rm {shlex.quote(str(file))}"
     )
     output.one({"unit": str(file)}, context.obj.json)
 

@@ -7,15 +7,18 @@ groups:
     rules:
       # Ask all voters whether they know a primary, because a new primary may not be a scrape target yet.
       - alert: PenstockNoPrimary
-        expr: max by (job) ((penstock_primary_known unless penstock_voter == 0) or 0 * penstock_up) == 0
+        expr: >-
+          max by (job) ((penstock_primary_known unless penstock_voter == 0) or 0 * penstock_up
+          or (up == 0 and on (job, instance) last_over_time(penstock_up[7d]))) == 0
         for: 30s
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }} has no primary: nothing can be published or consumed"
           description: "More than half of the nodes must be running and connected to each other. Check with: penstock node list --local"
 
+      # If a whole machine dies, so does its exporter, and only Prometheus's own series `up` is left.
       - alert: PenstockDown
-        expr: penstock_up == 0
+        expr: penstock_up == 0 or (up == 0 and on (job, instance) last_over_time(penstock_up[7d]))
         for: 2m
         labels: {severity: critical}
         annotations:

@@ -45,9 +45,11 @@ class AsyncTiedMethods(AsyncMethods):
     __slots__ = ()
     if TYPE_CHECKING:
         _ref: QueueRef
+        _terms: int
+        _check_kept: Callable[[], Steps[None]]
 
     def _run(self, steps: Steps[T], consistency: Consistency = "primary") -> Coroutine[Any, Any, T]:
-        return super()._run(self._ref.tie(steps), consistency)
+        return super()._run(self._ref.tie(steps, self), consistency)
 
 
 @overload

@@ -69,7 +69,7 @@ class BaseConnection(ABC):
         self.staleness: Staleness | None = None  # how old the data of the latest read with `consistency="local"` was
         # The highest log index at which this client has read or written a table. Later reads must not return older
         # data.
-        self.seen = 0
+        self._seen = self._seen_terms = 0
         self.compared_rates: set[tuple[str, str]] = set()  # the (queue, rate) pairs that were checked at submission
         self.user_name = ""  # the owner of this client's large values, once it is known
         self.claims: Counter[str] = Counter()  # how many parts of the program need the claim on each large value
@@ -189,7 +189,12 @@ class BaseConnection(ABC):
     def saw(self, entry: int) -> None:
         """Record that the client has read or written tables as of this log index."""
         with self.lock:
-            self.seen = max(self.seen, entry)
+            self._seen, self._seen_terms = max(self.seen, entry), self.session.terms.count
+
+    @property
+    def seen(self) -> int:
+        """The highest log index from `saw` that no restore has taken back."""
+        return self.session.terms.rewind(self._seen_terms, self._seen)
 
     def local(self) -> Self:
         """Return the read-only connection for reads with `consistency="local"`, creating it on first use.

@@ -380,6 +380,8 @@ def report_pool(info: PoolInfo, revision: int, offer: Mapping[str, Any] | None =
     try:
         answer = yield Request("pool_report", {**args, **(offer or {}), "code": info.code})
     except InvalidArgument:  # a broker older than 0.4.0 refuses the extra arguments
+        if offer and "confines" in offer:  # A broker older than 0.9.0 refuses only this one.
+            return (yield from report_pool(info, revision, {key: it for key, it in offer.items() if key != "confines"}))
         answer = yield Request("pool_report", args)
     return list(answer.body.get("drained", ()))
 
@@ -426,6 +428,7 @@ def pool_offers(queue: str | None = None) -> Steps[list[PoolOffer]]:
                 "blocks" in item,
                 item.get("token"),
                 item.get("waits", ()),
+                "confines" in item,
             )
             for item in body["items"]
             if queue is None or queue in item["queues"]

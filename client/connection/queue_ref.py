@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable, Mapping
-from typing import Any, TypeVar
+from typing import Any, Protocol, TypeVar
 
 from ...protocol.incarnations import INCARNATION, INCARNATIONS
 from ..session.request import Request
@@ -20,6 +20,16 @@ def warn_of_stale_key(once: object, queue: str) -> None:
         "nothing is sent to %s, since the key %r was used for another queue, or before this one was deleted: use "
         "another key", queue, once,
     )  # fmt: skip
+
+
+class Holder(Protocol):
+    """Whoever keeps the offsets of jobs. `_terms` is the `Terms.count` at which they were last known to be valid."""
+
+    _connection: Any
+    _terms: int
+
+    def _check_kept(self) -> Steps[None]:
+        """Raise NotFound if a restore has lost the jobs, and otherwise update `_terms`."""
 
 
 class QueueRef:
@@ -53,8 +63,11 @@ class QueueRef:
         answer = yield Request("job_status", {"queue": self.name, "offsets": [], **self.args})
         self.incarnation = answer.body.get(INCARNATION, self.incarnation)
 
-    def tie(self, steps: Steps[T]) -> Steps[T]:
-        """Run the generator `steps`, and make its requests about this queue raise NotFound if it was deleted."""
+    def tie(self, steps: Steps[T], holder: Holder | None = None) -> Steps[T]:
+        """Run the generator `steps`, and make its requests about this queue raise NotFound if it was deleted.
+
+        They also raise NotFound, in place of any reply, if a restore has lost the jobs of `holder`.
+        """
         try:
             step = next(steps)
             while True:
@@ -64,7 +77,17 @@ class QueueRef:
                     if (args.get("queue") or args.get("topic")) == self.name and INCARNATIONS not in args:
                         tied, each.args = tied or each, {**args, **self.args}
                 try:
+                    # In an outage, only the request itself knows how long the caller wants to wait.
+                    if (
+                        tied
+                        and holder is not None
+                        and _is_stale(holder)
+                        and (tied.counted or holder._connection.stands)
+                    ):
+                        yield from holder._check_kept()
                     answer = yield step
+                    if tied and holder is not None and _is_stale(holder):
+                        yield from holder._check_kept()
                 except BaseException as error:
                     step = raise_in(steps, error)
                 else:
@@ -74,3 +97,7 @@ class QueueRef:
         except StopIteration as end:
             result: T = end.value
             return result
+
+
+def _is_stale(holder: Holder) -> bool:
+    return bool(holder._terms != holder._connection.session.terms.count)

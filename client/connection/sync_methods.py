@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TypeVar
 
 from .base_connection import Consistency
@@ -32,6 +33,8 @@ class TiedMethods(SyncMethods):
 
     __slots__ = ()
     _ref: QueueRef
+    _terms: int
+    _check_kept: Callable[[], Steps[None]]
 
     def _run(self, steps: Steps[T], consistency: Consistency = "primary") -> T:
-        return super()._run(self._ref.tie(steps), consistency)
+        return super()._run(self._ref.tie(steps, self), consistency)

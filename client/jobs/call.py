@@ -54,7 +54,8 @@ def _call(
     asked = {"queue": queue, "wait_ms": wait_ms, **properties}
     abandon = None if keep else lambda answer: _abandon(connection, _job_args(queue, answer))
     request = yield Request("call", asked, payload, wait_ms=wait_ms, orphaned=abandon)
-    offset = int(request.body["offset"])
+    offset, terms = int(request.body["offset"]), connection.session.terms
+    count = terms.count
     job_args = _job_args(queue, request)
     abandon = None if keep else lambda _: _abandon(connection, job_args)
     if request.body["status"] in UNFINISHED and not deadline.over:
@@ -72,6 +73,12 @@ def _call(
             raise make_overdue(f"job {queue}/{offset} is {status} and did not end {late}", hint)
         wait_ms = deadline.wait_ms(PARK_MS)
         request = yield Request("job_result", {**job_args, "wait_ms": wait_ms}, wait_ms=wait_ms, orphaned=abandon)
+        if count != terms.count:
+            from .restores import find_lost, make_error  # imported here because few programs need it
+
+            term, count = terms.find_next(count), terms.count
+            if (yield from find_lost(queue, term, {offset: 0})):
+                raise make_error(queue, offset)
     outcome = JobOutcome.from_answer(queue, offset, request)
     yield from fetch_large([outcome])
     if outcome.status != JobStatus.DEAD:  # Its dead letter stays, so lists must go on showing the job.

@@ -121,6 +121,8 @@ class Completions(Generic[J]):
         # the queues that the current pass over all queues has yet to read; None before the first pass
         self._round: deque[QueueRef] | None = None
         self._patience = Patience()
+        self._connection: Any = None  # These two attributes make this object a `Holder`.
+        self._terms = 0
 
     @property
     def over(self) -> bool:
@@ -136,6 +138,8 @@ class Completions(Generic[J]):
         """
         while self._coming:
             job = self._coming.popleft()
+            self._terms = job._terms if self._connection is None else min(self._terms, job._terms)
+            self._connection = self._connection or job._connection
             queue = job._ref = self._refs.setdefault((job.queue, job._ref.incarnation), job._ref)
             self._waiting.setdefault(queue, {}).setdefault(job.offset, []).append(job)
             self._new.setdefault(queue, []).append(job)
@@ -156,13 +160,20 @@ class Completions(Generic[J]):
         queue = self._round[0]
         waiting = self._waiting[queue]
         if queue in self._new:
-            ended = yield from queue.tie(self._begin(queue, waiting))
+            ended = yield from queue.tie(self._begin(queue, waiting), self)
         else:
-            ended = yield from queue.tie(self._read(queue, waiting, wait_ms))
+            ended = yield from queue.tie(self._read(queue, waiting, wait_ms), self)
         self._round.popleft()
         if not waiting:
             del self._waiting[queue]
         return ended
+
+    def _check_kept(self) -> Steps[None]:
+        from .restores import check_handles  # imported here because few programs need it
+
+        count = self._connection.session.terms.count
+        yield from check_handles(job for some in self._waiting.values() for jobs in some.values() for job in jobs)
+        self._terms = count
 
     def _begin(self, ref: QueueRef, waiting: dict[int, list[J]]) -> Steps[list[J]]:
         """Return the newly added jobs of a queue that finished too early to appear in the queue's outcome stream."""

@@ -18,7 +18,7 @@ from ...protocol.incarnations import deleted
 from ...protocol.limits import PARENTS_MAX
 from ...protocol.markers import BaseHandle
 from ...protocol.values import ParentValue
-from ..connection.queue_ref import QueueRef
+from ..connection.queue_ref import Holder, QueueRef
 from ..connection.steps import Steps
 from ..session.request import Request
 from ..types.job_ids import Parent, Span, array_id, spans_of
@@ -48,6 +48,7 @@ class Source(NamedTuple):
     classes: Collection[type] = ()
     versioned: Collection[Any] = ()
     incarnation: str | None = None  # See `QueueRef`.
+    holder: Holder | None = None
 
     @property
     def is_shared(self) -> bool:
@@ -227,6 +228,14 @@ def check_broker(connection: BaseConnection, sources: Iterable[Source]) -> None:
                 f"the argument {array_id(source.queue, source.spans)} belongs to another executor or broker",
                 "submit both calls to the same one, or pass the result instead",
             )
+
+
+def check_parents(connection: BaseConnection, sources: Sequence[Source]) -> Steps[None]:
+    """Do what `check_broker` does, and raise NotFound if a restore has lost one of these parents."""
+    check_broker(connection, sources)
+    for it in sources:
+        if it.holder is not None and it.connection is connection and it.holder._terms != connection.session.terms.count:
+            yield from it.holder._check_kept()
 
 
 def origins(queue: str, sources: Sequence[Source]) -> Steps[bytes]:

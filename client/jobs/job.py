@@ -53,7 +53,8 @@ class BaseJob(Handle):
     """The state and request logic that `Job` and `AsyncJob` share."""
 
     __slots__ = (
-        "__weakref__", "_connection", "_outcome", "_ref", "_unpack", "cursor", "has_ended", "info", "offset", "queue",
+        "__weakref__", "_connection", "_index", "_outcome", "_ref", "_terms", "_unpack", "cursor", "has_ended", "info",
+        "offset", "queue",
     )  # fmt: skip
 
     def __init__(self, connection: BaseConnection, queue: str | QueueRef, offset: int, cursor: int = 0) -> None:
@@ -62,6 +63,7 @@ class BaseJob(Handle):
         self.queue = self._ref.name
         self.offset = offset
         self.cursor = cursor  # the log position from which `as_completed` reads outcomes; 0 if unknown
+        self._terms, self._index = connection.session.terms.count, cursor and cursor + 1  # See `restores.py`.
         self.info: JobInfo | None = None
         self.has_ended = False  # set once the job's array knows that the job has finished
         self._outcome: JobOutcome | None = None
@@ -93,9 +95,14 @@ class BaseJob(Handle):
         """
 
     def _source(self) -> Source:
-        return Source(self._connection, self.queue, [(self.offset, 1)], incarnation=self._ref.incarnation)
+        return Source(self._connection, self.queue, [(self.offset, 1)], incarnation=self._ref.incarnation, holder=self)
 
     # -- steps -----------------------------------------------------------------------------------------------------
+
+    def _check_kept(self) -> Steps[None]:
+        from .restores import check_handles  # imported here because few programs need it
+
+        return check_handles([self])
 
     def _status(self) -> Steps[str]:
         if self._outcome is not None:
@@ -134,7 +141,7 @@ class BaseJob(Handle):
                 repair = yield from plan_repair(self.queue, [self.offset])
                 ((offset, _),) = yield from repair.run({"fresh": bool(fresh)})
         retried = type(self)(self._connection, self._ref, offset, self.cursor)
-        retried._unpack = self._unpack
+        retried._unpack, retried._index = self._unpack, 0
         return retried
 
     def _saved(self, name: str) -> Steps[Any]:
@@ -154,6 +161,8 @@ class BaseJob(Handle):
         if self._outcome is not None:
             return (yield from self._ended(deadline))
         connection, ahead, began_s = self._connection, read_ahead_of(self._connection), monotonic()
+        if self._terms != connection.session.terms.count and connection.stands:
+            yield from self._check_kept()
         if (outcome := ahead.take(connection, self._ref, self.offset)) is not None:
             self.ended(outcome)
             return (yield from self._ended(deadline))

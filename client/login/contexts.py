@@ -43,14 +43,20 @@ class Contexts:
 
 
 def path() -> Path:
-    """Return the path of contexts.toml."""
-    directory = os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config"
+    """Return the path of contexts.toml. Raises InvalidArgument if this user has no home directory."""
+    try:
+        directory = os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config"
+    except RuntimeError:
+        raise InvalidArgument("this user has no home directory for logins", "set HOME, or use a token") from None
     return Path(directory) / "penstock" / "contexts.toml"
 
 
 def load() -> Contexts:
     """Read contexts.toml. Raises InvalidArgument if it is damaged, unreadable, or readable by other users."""
-    file = path()
+    try:
+        file = path()
+    except InvalidArgument:
+        return Contexts()
     try:
         with file.open("rb") as opened:
             if mode := mode_if_open(os.fstat(opened.fileno())):
@@ -63,7 +69,7 @@ def load() -> Contexts:
         tokens = {name: Token.parse(row["token"]) for name, row in rows.items()}
         published = {name: str(row["published"]) for name, row in rows.items() if "published" in row}
         return Contexts(str(content.get("current", "")), tokens, published)
-    except FileNotFoundError:
+    except (FileNotFoundError, NotADirectoryError):
         return Contexts()
     except InvalidArgument:
         raise

@@ -63,6 +63,7 @@ class Batch:
         "shape",
         "size",
         "span",
+        "terms",
         "times",
         "tracked",
     )
@@ -85,6 +86,7 @@ class Batch:
         self.sent = False
         self.done = False
         self.offset = -1
+        self.terms = 0  # `Terms.count` when the reply arrived
         self.log_index = 0  # the index of the log entry that stores the batch
         self.answer: Mapping[str, Any] = {}
         self.error: PenstockError | None = None

@@ -420,6 +420,7 @@ class BaseProducer(Generic[R]):
     def _end(self, batch: Batch, body: Mapping[str, Any], error: PenstockError | None, refused: int) -> None:
         if "deleted" in body and "jobs" not in batch.properties():  # A submission has a warning of its own.
             warn_of_stale_key(batch.properties()["once"], self.queue)
+        batch.terms = self._connection.session.terms.count
         self._batcher.answered(batch, body["offset"], body["index"], error)
         batch.answer = body
         if batch.span is not None:
@@ -604,6 +605,7 @@ class Producer(SyncMethods, BaseProducer[Receipt], Closing):
 
         Args:
             bodies: The contents of the messages. It may be a generator, since only a few MiB are in memory at a time.
+                They wait until there are 5,000 of them or 1 MiB, so use `send` for a slow source.
             headers: The headers of every message.
             key: The ordering key of every message.
             once: An idempotency key of up to 90 characters. If the same user repeats the call with this key within 24

@@ -46,6 +46,7 @@ from .known_nodes import KnownNodes
 from .merging import WORTHWHILE, Merged, Submission
 from .node_selection import NodeSelection
 from .request import ELSEWHERE, TEMPORARY, KeptRequest, Request
+from .terms import Terms
 from .transfers import Transfers
 from .window import Window
 
@@ -97,6 +98,7 @@ class Session:
         self.state = State.DISCONNECTED
         self.id: str | None = None
         self.epoch = 0
+        self.terms = Terms()
         self.timeout_ms = 60_000
         self.max_message, self.max_batch = 64 * 2**20, 10_000
         self.max_value = self.max_body = 0  # the largest value, and the largest body with its values
@@ -380,6 +382,7 @@ class Session:
             self.revision = int(body.get("revision", 1))
             self.nodes = {*filter(None, (body.get("primary"), *body.get("nodes", ())))}
             self._window.frame_max = self.max_message
+            term = self.terms.note(body.get("term"))
         except (KeyError, TypeError, ValueError) as error:
             raise ProtocolError(f"the reply to hello has a missing or wrong field: {error}") from error
         self._learn(body, now_ms)
@@ -397,6 +400,10 @@ class Session:
         for request, hopeless in self._transfers.take_hopeless(self.endpoint):
             if self.outstanding.get(request.sequence) is request and not 0 < request.sequence <= last:
                 self._give_up(request, hopeless)
+        for request in self._window.unanswered():
+            if term is not None and request.op == "rows_changes" and request.args["after"] >= term.start:
+                request.args = {**request.args, "wait_ms": 0}  # A restore has taken this position back.
+                request.frames = wire.request(request.op, request.sequence, request.args, request.payload)
         for request in self._window.outstanding.values():
             request.sent_ms = now_ms
             if request.wait_ms and not request.done and self._shorten_wait(request, now_ms):

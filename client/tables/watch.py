@@ -70,6 +70,7 @@ class RowStream(Stream[RowChange]):
         self._missing: set[str] = set()
         self._scan: Scan | None = self._new_scan()
         self._is_page_next = True
+        self._terms = connection.session.terms.count
 
     def _new_scan(self) -> Scan:
         key = self._where.get("key")
@@ -80,7 +81,8 @@ class RowStream(Stream[RowChange]):
         """Return the next changes. Each call sends only one request, so an error cannot lose fetched changes."""
         scan = self._scan
         if scan is not None and self._is_page_next:
-            changes = self._scanned((yield from scan.more_packed()), scan.at)
+            rows = yield from scan.more_packed()
+            changes = [] if self._rewind() else self._scanned(rows, scan.at)
         else:
             changes = yield from self._changes(0 if scan is not None else wait_ms)
         if scan is not None and scan is self._scan and scan.over and self.position >= scan.at:
@@ -88,6 +90,20 @@ class RowStream(Stream[RowChange]):
         if not changes and self._scan is None and self._connection.session.read_only:
             yield Wait(lambda: self.stopped, min(wait_ms, POLL_MS) / 1000)
         return changes
+
+    def _rewind(self) -> bool:
+        """If a restore has taken back what was reported, scan the table again, and return True."""
+        terms = self._connection.session.terms
+        if (before := self._terms) == terms.count:
+            return False
+        self._terms, seen = terms.count, max([self.position, *self._reported.values()])
+        if (kept := terms.rewind(before, seen)) == seen:
+            return False
+        # Later versions are used again, with other values.
+        self._reported = {key: version if version <= kept else -1 for key, version in self._reported.items()}
+        self._scan, self._missing, self.position = self._new_scan(), {*self._reported}, 0
+        self._is_page_next = self.is_behind = True
+        return True
 
     def _scanned(self, rows: list[PackedRow], at: int) -> list[RowChange]:
         self.position = self.position or at
@@ -101,6 +117,8 @@ class RowStream(Stream[RowChange]):
         if not self.park(request):
             return []
         answer = yield from read_rows(self._connection, request)
+        if self._rewind():
+            return []
         self.position = answer.body["next"]
         self.is_behind = answer.body["more"] or self._scan is not None
         self._is_page_next = self._scan is not None and not self._scan.over
@@ -163,9 +181,9 @@ class RowWatch(BaseRowWatch, Reader[RowChange]):
     The marker comes even for an empty table, and means that everything committed before the watch started has been
     reported. A row that changes often is reported with its latest value, and intermediate values may be skipped.
 
-    A watch survives lost connections, fail-overs and restarts, and misses no deletion. If the broker has forgotten the
-    changes in between, the watch compares the whole table and reports the differences. For that purpose, it keeps all
-    keys in memory.
+    A watch survives lost connections, fail-overs, restarts and restores, and misses no deletion. If the broker has
+    forgotten the changes in between, the watch compares the whole table and reports the differences. For that purpose,
+    it keeps all keys in memory.
     """
 
     def catch_up(self) -> list[RowChange]:

@@ -178,6 +178,7 @@ class PoolOffer(NamedTuple):
     runs_blocks: bool = False
     token: tuple[str, int] | None = None
     waits: tuple[tuple[str, int | None, tuple[str, ...], int], ...] = ()
+    confines: bool = False  # Whether the commands of users who are not admins are confined.
 
 
 class Reason(NamedTuple):

@@ -121,7 +121,10 @@ class EventRebuilder(Rebuilder):
             known = made.model_fields_set if is_model(type(made)) else fields_of(made).keys() & plain.keys()
             if len(known) >= len(plain):
                 fitting.append(made)
-            elif any(typing.get_origin(_hints_of_class(type(made)).get(name)) is typing.Literal for name in known):
+            elif any(
+                typing.get_origin(_hints_of_class(typing.get_origin(member) or member).get(name)) is typing.Literal
+                for name in known
+            ):
                 tagged.append(made)
             else:
                 reasons.append(f"{words_of(member)} has no field {', '.join(sorted(plain.keys() - known))}")
@@ -145,7 +148,7 @@ class EventRebuilder(Rebuilder):
         return model.model_validate_json(json.dumps(plain))
 
     def _record(self, plain: Any, annotation: Any, cls: Any, where: str) -> Any:
-        if dataclasses.is_dataclass(cls) and isinstance(plain, dict):
+        if hasattr(cls, "__dataclass_fields__") and isinstance(plain, dict):
             fields = dataclasses.fields(cls)
             plain = {each.name: plain[each.name] for each in fields if each.name in plain}
             for field in fields:

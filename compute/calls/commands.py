@@ -46,6 +46,7 @@ from ..tasks.ending import Killed
 from ..tasks.task import Task
 from .command_output import Output
 from .loaded_call import FinalError
+from .member_commands import find_confinement
 
 if os.name != "nt":  # `penstock.testing` imports this module on Windows too.
     from ..process import program_runner
@@ -110,16 +111,21 @@ def run_command(
     job, running = current_job(), running_call()
     assert running is not None
     running.polls_notices = True
-    environment = _environment(job, inherited or {}, {"PWD": cwd or os.getcwd(), **(env or {})})
+    confined = find_confinement(job, running)
+    limited = {} if confined is None else confined.variables
+    environment = _environment(job, inherited or {}, {"PWD": cwd or os.getcwd(), **limited, **(env or {})})
     program = _find(command[0], cwd or os.getcwd(), environment)
     meant = job._headers.get(EXECUTABLE)
     if isinstance(meant, str) and (warning := other_executable(command[0], meant, program)):
         job.log(f"{NOTE}{warning}")
+    argv, environment = (command, environment) if confined is None else confined.wrap(program, command, environment)
     began_s = time.perf_counter()
     end_s, keeps_all = time.monotonic() + (job.limit_s or math.inf), KEEP_OUTPUT in job._headers
     with closing(Output(job.log, keeps_all)) as stdout, closing(Output(job.log, keeps_all)) as stderr:
         with runners.one() as runner:
-            outputs = runner.start(program, command, os.path.abspath(cwd or "."), environment, umask)
+            outputs = runner.start(
+                argv[0] if confined else program, argv, os.path.abspath(cwd or "."), environment, umask
+            )
             over_time, was_asked = _read(runner, dict(zip(outputs, (stdout, stderr), strict=True)), job, running, end_s)
             code, error_number = runner.finish()
         seconds = time.perf_counter() - began_s

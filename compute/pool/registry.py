@@ -34,6 +34,7 @@ from ..process.process_table import pid_space, started_ticks
 
 log = logging.getLogger("penstock")
 
+SERVICE_FOLDER = "/run/penstock"  # The RuntimeDirectory of the system service.
 FOLDER_PREFIX = "penstock-pool-"
 WRITE_S = 0.5  # The minimum interval between writes of the state file.
 SILENT_S = 15.0  # A pool whose main loop has not run for this long is reported as unresponsive.
@@ -140,11 +141,18 @@ class StateWriter:
 
 
 def default_folder() -> Path:
-    """Return XDG_RUNTIME_DIR/penstock-pools, or else a per-user directory in the temporary directory."""
+    """Return a directory in XDG_RUNTIME_DIR, in that of the system service, or else in the temporary directory."""
     runtime = os.environ.get("XDG_RUNTIME_DIR")
+    # The service has its own /tmp, and `su` keeps the variable of the previous user.
+    if os.getuid() and _is_own(SERVICE_FOLDER) and not (runtime and _is_own(runtime)):
+        return Path(SERVICE_FOLDER, "pools")
     if runtime and Path(runtime).is_dir():
         return Path(runtime, "penstock-pools")
     return Path(tempfile.gettempdir(), f"penstock-pools-{os.getuid()}")
+
+
+def _is_own(path: str) -> bool:
+    return os.path.isdir(path) and os.stat(path).st_uid == os.getuid()
 
 
 def temporary_folder() -> tempfile.TemporaryDirectory[str]:

@@ -19,6 +19,7 @@ import math
 import os
 import signal
 import socket
+import sys
 import time
 import traceback
 from collections.abc import Callable
@@ -30,6 +31,7 @@ from typing import TYPE_CHECKING, Any
 
 from ...client.trace_choice import VARIABLE as TRACING
 from ...common.errors import PenstockError
+from ...common.stderr_log import TO_JOURNAL, is_journal
 from ..dispatch.chunks import ChunkScheduler
 from ..dispatch.clock import Clock
 from ..dispatch.job_dispatcher import JobDispatcher
@@ -77,6 +79,7 @@ def _variables(config: PoolConfig, ending: Ending, is_traced: bool) -> dict[str,
     pool that a task starts exit before this pool does.
     """
     found = {"PENSTOCK_ENDPOINT": " ".join(config.endpoints), **config.env, TRACING: "1" if is_traced else "0"}
+    found[TO_JOURNAL] = "1" * is_journal(sys.stderr)
     if ending != NEVER:
         found[ENDS_VARIABLES[0]] = f"{time.time() + ending.kill_s - time.monotonic():.0f}"
     return found

@@ -9,6 +9,7 @@ import sys
 from types import FrameType
 from typing import Final
 
+from ...common.stderr_log import TO_JOURNAL, add_priority
 from ..tasks.current_job import JobLogHandler, printing_call
 
 _EMIT: Final = logging.StreamHandler.emit.__code__
@@ -26,11 +27,12 @@ class _Copying(io.TextIOWrapper):
         vars(self)["mode"] = "w"  # Code may expect `sys.stdout.mode`, which the original stream has.
         self._is_stderr = is_stderr
         self._pid = os.getpid()
+        self._is_journal = bool(os.environ.get(TO_JOURNAL))
 
     def write(self, text: str) -> int:
         running = printing_call() if self._pid == os.getpid() else None
         try:
-            super().write(text)
+            super().write(_with_priority(text, sys._getframe().f_back) if self._is_journal else text)
         except BrokenPipeError:
             if running is None:  # The death of its MPI launcher is not a job's error, and its log still gets the text.
                 raise
@@ -40,6 +42,13 @@ class _Copying(io.TextIOWrapper):
 
     def __del__(self) -> None:
         """Leave the underlying buffer open, because a task that replaces `sys.stdout` may still use it."""
+
+
+def _with_priority(text: str, caller: FrameType | None) -> str:
+    """Mark a log record for the journal, whichever handler writes it."""
+    if caller is None or caller.f_code is not _EMIT:
+        return text
+    return add_priority(text, caller.f_locals["record"].levelno)
 
 
 def _is_logged(caller: FrameType | None) -> bool:

@@ -60,6 +60,10 @@ def _is_call(job: PackedJob) -> bool:
     return str((job.header or {}).get(TASK)).startswith(CALL)
 
 
+def _count_terms(call: Call, current: int) -> int:
+    return current if isinstance(call.receipt, KnownJob) else call.receipt._batch.terms  # noqa: SLF001
+
+
 def _ctrl_c_has_ended_this() -> bool:
     """Return whether Ctrl-C has ended the main thread, so that the program is only waiting for its calls."""
     return not threading.main_thread().is_alive() and isinstance(getattr(sys, "last_value", None), KeyboardInterrupt)
@@ -99,6 +103,7 @@ class FutureReader:
         self._reading = False
         self._thread: threading.Thread | None = None
         self._first_errors: dict[str, FirstError] = {}
+        self._terms = self.connection.session.terms.count  # See `client/jobs/restores.py`.
         self._idle_reads = 0  # the number of consecutive requests for outcomes that returned none
 
     def submit(
@@ -380,15 +385,43 @@ class FutureReader:
                 del sent[at:]
                 break
             stored.append((offset, call))
+        if (terms := self.connection.session.terms).count:
+            self._fail_lost()
+            for count in {_count_terms(call, terms.count) for _, call in stored} - {terms.count}:
+                some = [(offset, call) for offset, call in stored if _count_terms(call, terms.count) == count]
+                lost = self._fail_if_lost(count, some)
+                stored = [it for it in stored if it[1] not in lost]
         with self._changed:
             for offset, call in stored:
                 call.twin, self._waiting[offset] = self._waiting.get(offset), call
             del self._sent[: len(sent)]
         return min([call.receipt.log_index for _, call in stored], default=None)
 
+    def _fail_lost(self) -> None:
+        """After a change of the primary, fail the waiting calls whose jobs a restore has lost."""
+        if (count := (terms := self.connection.session.terms).count) != self._terms:
+            lost = self._fail_if_lost(self._terms, [*self._waiting.items()])
+            with self._changed:
+                self._waiting = {offset: call for offset, call in self._waiting.items() if call not in lost}
+                position = terms.find_next(self._terms).start - 1  # The stream may be beyond the restored log.
+                self._rewind, self._terms = position if self._rewind is None else min(position, self._rewind), count
+
+    def _fail_if_lost(self, count: int, calls: list[tuple[int, Call]]) -> set[Call]:
+        from ...client.jobs.restores import find_lost, make_error  # imported here because few programs need it
+
+        term = self.connection.session.terms.find_next(count)
+        # The index of a job that a call has adopted is only an upper bound.
+        indexes = {offset: 0 if isinstance(it.receipt, KnownJob) else it.receipt.log_index for offset, it in calls}
+        offsets = {*self._run(find_lost(self.queue, term, indexes))}
+        for offset, call in calls:
+            for each in call.with_twins() if offset in offsets else ():
+                each.fail(make_error(self.queue, offset))
+        return {call for offset, call in calls if offset in offsets}
+
     def _settle(self, stream: OutcomeStream) -> None:
         may_filter = not self._is_patient and self.connection.session.revision >= FILTER_REVISION
         outcomes = self._run(self._ref.tie(stream.read_own(WAIT_MS, self._own, may_filter)))
+        self._fail_lost()
         self._idle_reads = 0 if outcomes else self._idle_reads + 1
         if self._idle_reads % LOOK_EACH == 1:
             self._fail_for_other_python()

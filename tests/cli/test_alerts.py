@@ -54,7 +54,7 @@ def test_every_metric_that_a_rule_or_a_panel_uses_comes_from_a_daemon_with_a_poo
     there = {(sample["name"], label) for sample in samples for label in [None, *sample["labels"].items()]}
     for title, expression in (RULES | PANELS).items():
         for selector in selectors(expression):
-            assert (selector.name, None) in there, title
+            assert selector.name == "up" or (selector.name, None) in there, title  # Prometheus itself writes `up`.
             for matcher in selector.matchers.matchers:
                 assert (selector.name, (matcher.name, matcher.value)) in there, title
 
@@ -146,6 +146,15 @@ def test_each_alert_fires_and_clears(tmp_path: Path) -> None:
     assert TROUBLE.keys() == RULES.keys()
     tests = [check(alert, trouble, (0, 1, 0)) for alert, trouble in TROUBLE.items()]
     tests += [check(alert, quiet, (0, 0, 0)) for alert, quiet in QUIET.items()]
+    for alert in "PenstockDown", "PenstockNoPrimary":
+        # The machine dies with its exporter, beside a dead target that has nothing to do with Penstock.
+        test = check(alert, {"up": (1, 0)}, (0, 1, 0))
+        gap = f"1+0x{NORMAL - 1} stale _x{BROKEN - 1} 1+0x{BROKEN - 1}"
+        test["input_series"] += [
+            series(name, 1, 1) | {"values": gap} for name in ("penstock_up", "penstock_primary_known")
+        ]
+        test["input_series"].append({"series": 'up{job="node",instance="b"}', "values": "0+0x200"})
+        tests.append(test)
     file = tmp_path / "tests.json"  # JSON is YAML, too
     file.write_text(json.dumps({"rule_files": [str(ALERTS)], "evaluation_interval": f"{STEP_S}s", "tests": tests}))
     for words in (["check", "rules", ALERTS], ["test", "rules", file]):

@@ -1,0 +1,90 @@
+"""Publishes the lines of stdin as they arrive, for `penstock push QUEUE -`."""
+
+from __future__ import annotations
+
+import io
+import threading
+import time
+from collections.abc import Callable, Iterable, Iterator
+from queue import Empty, Queue
+from typing import TYPE_CHECKING, BinaryIO, Final
+
+from ...client.messages.in_order import PART_BYTES, PART_MAX, Sent
+from ...common.errors import Interrupted, PenstockError, TooLarge
+
+if TYPE_CHECKING:
+    from _typeshed import WriteableBuffer
+
+READ_BYTES: Final = 1 << 16
+WAIT_S: Final = 0.25  # A line waits this long for further lines to share its batch.
+
+
+class ArrivingInput(io.RawIOBase):
+    """A file whose reader can do other work in a pause, and can be stopped. A thread reads ahead, as on any system."""
+
+    def __init__(self, file: BinaryIO) -> None:
+        self.before_read: Callable[[bool], None] = lambda is_paused: None
+        self._chunks: Queue[bytes | BaseException] = Queue(PART_BYTES // READ_BYTES)
+        self._rest: bytes | BaseException | None = None
+        # Python cannot exit while a thread holds the lock of a buffered stdin.
+        threading.Thread(target=self._read_ahead, args=(getattr(file, "raw", file),), daemon=True).start()
+
+    def readable(self) -> bool:
+        return True
+
+    def stop(self) -> None:
+        """Make reading raise Interrupted after the data that has already been taken from the file."""
+        self._chunks.put(Interrupted("a signal has stopped the command"))
+
+    def readinto(self, buffer: WriteableBuffer) -> int:
+        self.before_read(False)
+        while self._rest is None:
+            try:
+                self._rest = self._chunks.get(timeout=WAIT_S)
+            except Empty:
+                self.before_read(True)
+        if isinstance(chunk := self._rest, BaseException):
+            raise chunk
+        view = memoryview(buffer)
+        count = min(len(chunk), len(view))
+        view[:count] = chunk[:count]
+        self._rest = (chunk[count:] or None) if chunk else chunk  # The end of the file stays.
+        return count
+
+    def _read_ahead(self, file: BinaryIO) -> None:
+        try:
+            while chunk := file.read(READ_BYTES):
+                self._chunks.put(chunk)
+            self._chunks.put(b"")
+        except (OSError, ValueError) as error:
+            self._chunks.put(error)
+
+
+def send_arriving(source: ArrivingInput, lines: Iterator[bytes], send_all: Callable[[Iterable[bytes]], Sent]) -> Sent:
+    """Send the `lines` of `source` in order, each within about 2 * WAIT_S. Errors are as for `Producer.send_all`."""
+    waiting: list[bytes] = []
+    sent, due_s, size = send_all(()), 0.0, 0  # An empty call checks the options.
+
+    def send_if_due(is_paused: bool) -> None:
+        nonlocal sent, due_s, size
+        size += READ_BYTES
+        if is_paused or size >= PART_BYTES or len(waiting) >= PART_MAX or time.monotonic() >= due_s:
+            batch, waiting[:] = [*waiting], []
+            if batch:
+                now = send_all(batch)
+                sent = Sent(sent.messages + now.messages, now.last)
+            due_s, size = time.monotonic() + WAIT_S, 0
+
+    source.before_read = send_if_due
+    try:
+        try:
+            for line in lines:
+                waiting.append(line)
+        except (Interrupted, TooLarge):  # After a refused batch, nothing is waiting.
+            send_if_due(True)
+            raise
+        send_if_due(True)
+    except PenstockError as error:
+        error.stored = sent.messages + (error.stored or 0)
+        raise
+    return sent

@@ -1,0 +1,30 @@
+"""Names the users who can act as admin, because a pool with a node's key runs the code that they choose."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from typing import TYPE_CHECKING
+
+from ...common.errors import PermissionDenied
+from ...protocol.access import ADMIN, PUSH, Grant, rights_on
+
+if TYPE_CHECKING:
+    from ...client import Client
+
+
+def warn_of_exposure(client: Client, pool: str, queues: Collection[str]) -> Iterator[str]:
+    """Yield a warning if users other than admins may push to these queues. Only admins can find that out."""
+    try:
+        roles, users = {it.name: it.grants for it in client.users.roles()}, client.users.list()
+    except PermissionDenied:
+        return
+    names = []
+    for user in users:
+        grants = [Grant.parse(each) for role in user.roles for each in roles.get(role, ())]
+        if not user.disabled and ADMIN not in user.roles and any(PUSH in rights_on(it, grants) for it in queues):
+            names.append(user.name)
+    if names:
+        yield (
+            f"{', '.join(sorted(names))} can act as admin, because {pool} runs any allowed code from "
+            f"{', '.join(sorted(queues))} with the node's key: run that pool under another system user, with a token"
+        )

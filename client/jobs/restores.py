@@ -1,0 +1,59 @@
+"""Finds the jobs that a restore has lost, whose offsets may now belong to other jobs (decision 60).
+
+A handle knows in which term it has got its job. The job at its offset is another job if it was submitted in a later
+term. An import keeps the times of submission, so its handles stay valid although the log begins again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from typing import Any
+
+from ...common.errors import InvalidArgument, NotFound, PermissionDenied
+from ...protocol.job_status import JobStatus
+from ...protocol.limits import STATUSES_MAX
+from ..connection.steps import Steps
+from ..session.request import Request
+from ..session.terms import Term
+
+
+def find_lost(queue: str, term: Term, indexes: Mapping[int, int]) -> Steps[list[int]]:
+    """Return the lost offsets among jobs from before `term`. `indexes` has each job's log index, or else 0."""
+    doubted = [offset for offset, index in indexes.items() if not 0 < index < term.start]
+    is_later: dict[int, bool] = {}
+    for at in range(0, len(doubted), STATUSES_MAX):
+        args = {"queue": queue, "offsets": doubted[at : at + STATUSES_MAX], "term_ms": term.began_ms}
+        with suppress(InvalidArgument, PermissionDenied):  # The node is older, or the job belongs to another user.
+            jobs = (yield Request("job_status", args)).body["jobs"]
+            is_later |= {it["offset"]: it["is_later"] for it in jobs if "is_later" in it}
+            is_later |= {it["offset"]: True for it in jobs if it["status"] == JobStatus.UNKNOWN}
+    return [offset for offset in doubted if is_later.get(offset, indexes[offset] >= term.start)]
+
+
+def make_error(queue: str, offset: int) -> NotFound:
+    return NotFound(
+        f"job {queue}/{offset} was lost when the broker was restored from a backup",
+        "submit it again; its id may now belong to another job",
+    )
+
+
+def check_handles(handles: Iterable[Any]) -> Steps[None]:
+    """Raise NotFound if one of these jobs is lost, and otherwise note that they are known in the current term."""
+    groups: dict[tuple[Any, int, str], list[Any]] = {}
+    for job in handles:
+        if job._terms != (terms := job._connection.session.terms).count:
+            groups.setdefault((terms, job._terms, job.queue), []).append(job)
+    for (terms, before, queue), jobs in groups.items():
+        count = terms.count
+        # An id that a person has typed means the job that answers the first request.
+        found = (job for job in jobs if job._ref.incarnation is not None and not _was_unknown(job))
+        indexes = {job.offset: job._index for job in found}
+        for offset in (yield from find_lost(queue, terms.find_next(before), indexes)):
+            raise make_error(queue, offset)
+        for job in jobs:
+            job._terms = count
+
+
+def _was_unknown(job: Any) -> bool:
+    return not job._index and any(it is not None and it.status == JobStatus.UNKNOWN for it in (job.info, job._outcome))
