@@ -152,7 +152,7 @@ class Submitters:
 
     # -- disk ---------------------------------------------------------------------------------------------------------
 
-    def save(self, first_known: Callable[[], int], is_forgotten: Callable[[int, int], bool] | None) -> None:
+    def save(self, first_known: Callable[[], int], is_forgotten: Callable[[int, int], bool] | None = None) -> None:
         """Add the new submitter records to the checkpoint, and delete those below the offset `first_known()`.
 
         With `is_forgotten`, which judges a range of offsets, also delete a few of the later records.

@@ -145,3 +145,20 @@ def test_nothing_is_left_of_a_deleted_queue() -> None:
     ana.do("delete", name="jobs")
     world.advance(1_000)
     assert not [key for key in world.disk.tables["cells"] if key.startswith(SUBMITTERS)]
+
+
+def test_one_old_message_keeps_no_record_of_later_senders(world: World, ana: Client) -> None:
+    ana.append("jobs", b"first")
+    ana.do("reject", lease=ana.pull("jobs").ok["lease"], ranges=[[0, 1]])
+    for number in range(1, 61):
+        Client(world, f"cron {number}").append("jobs", b"report")
+        lease = ana.pull("jobs").ok["lease"]
+        ana.do("complete" if number == 30 else "ack", wire.pack_payload([b"r"]), lease=lease, ranges=[[number, 1]])
+        ana.ask("snapshot")
+    world.restart(clean=True)
+    ana = Client(world, "ana", ana.session)
+    assert len([*world.disk.rows("cells", SUBMITTERS, SUBMITTERS + b"\xff", False, 100)]) < 10
+    known = {at: ana.do("job_info", queue="jobs", offset=at).ok for at in range(61)}
+    assert (known[0]["submitter"], known[30]["submitter"]) == ("ana", "cron 30")
+    runs = world.node.context.state.queue("jobs").submitters
+    assert all(runs.run_at(at)[0].submitter in ("", f"cron {at}") for at in range(1, 61)), "never a neighbour's name"

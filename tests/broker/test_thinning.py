@@ -309,3 +309,14 @@ def test_a_job_that_its_parent_has_cancelled_keeps_its_due_time(client, is_resta
     again = client.do("job_rerun", queue="jobs", offset=7).ok["offset"]
     client.world.advance(1000)
     assert client.do("job_status", queue="jobs", offsets=[again]).ok["jobs"][0]["status"] == "delayed"
+
+
+def test_the_small_bodies_that_a_full_queue_has_dropped_leave_the_disk(client):
+    options = {"max_messages": 2, "overflow": "drop_oldest"}
+    assert client.do("create", name="latest", kind="queue", options=options).ok
+    bodies = [b"%04d" % number * 50 for number in range(10)]
+    for body in bodies:
+        client.append("latest", body)
+    settle(client)
+    assert [body for body in bodies if any(body in raw for raw in client.world.disk.log.values())] == bodies[-2:]
+    assert client.do("job_status", queue="latest", offsets=[0]).ok["jobs"][0]["status"] == "expired"

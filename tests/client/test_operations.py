@@ -14,6 +14,7 @@ from penstock.client.jobs import retries
 from penstock.client.jobs.call import call
 from penstock.client.jobs.spec import JobSpec
 from penstock.client.session.request import Request
+from penstock.client.session.terms import Terms
 from penstock.common.errors import AlreadyExists, InvalidArgument, NotFound, PenstockError, ProtocolError
 from penstock.common.units import Duration
 
@@ -35,7 +36,7 @@ QUEUE = {
 }  # fmt: skip
 TOPIC = {**QUEUE, "name": "events", "kind": "topic", "groups": [GROUP]}
 
-UNTRACED: Any = SimpleNamespace(tracing=None, tracker=None)  # all that a call asks its connection for
+UNTRACED: Any = SimpleNamespace(tracing=None, tracker=None, session=SimpleNamespace(terms=Terms()))
 
 T = TypeVar("T")
 
