@@ -9,6 +9,7 @@ is checked on every request, so a revoked or expired key stops working on open c
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Callable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
@@ -80,7 +81,6 @@ class ClientConnections:
         self.keys = keys
         self.node_keys = node_keys
         self._connections: dict[bytes, Connection] = {}
-        self._began_ms = context.now_ms  # A node creates this object anew when it becomes the primary.
 
     def caller(self, route: bytes, rule: Rule) -> Caller | None:
         """Return the user and rights of this connection, or None if authentication is disabled. Raises Unauthenticated.
@@ -261,10 +261,11 @@ class ClientConnections:
     def _describe_term(self, session: Session | None) -> dict[str, Any]:
         """Return where the primary's term began. A read-only connection to a cluster outlasts terms, and gets none."""
         raft = self.context.raft
-        if not raft.is_primary or (session is None and len(raft.members.everyone) > 1):
+        is_primary = raft.is_primary and self.context.state.term_ms < math.inf
+        if not is_primary or (session is None and len(raft.members.everyone) > 1):
             return {}
         is_forced = raft.member_history[-1][0] == raft.term_start - 1 > 0  # `force-new` has added one entry.
-        return {"term": [raft.term_start - is_forced, self._began_ms]}
+        return {"term": [raft.term_start - is_forced, self.context.state.term_ms]}
 
     @property
     def revision(self) -> int:

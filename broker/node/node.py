@@ -427,6 +427,7 @@ class Node:
         self._make_parts(context.state_machine, context.disk, context.limits, now_ms, self.requests.access)
         self._begin_turn(now_ms)
         self._primary_term = self.raft.term
+        state.term_ms, state.firsts_of_term = self.context.now_ms, {}
         if given_up:
             self.context.propose(0, 0, cmd.SkipEntries(tuple(given_up)))
         return True

@@ -36,8 +36,8 @@ def job_status(state: State, args: Args, now_ms: int, payload: PayloadReader, ca
     known = sorted({*offsets} - {-1}, key=queue.outcomes.step_of)  # -1 is never the offset of a job.
     found = {offset: _listed(jobs.describe(offset)) for offset in [*known, -1]}
     for offset in known if "term_ms" in args else ():
-        if submitted_ms := jobs.find_submitted_ms(offset):
-            found[offset]["is_later"] = submitted_ms > args["term_ms"]
+        if (is_later := jobs.is_later(offset, args["term_ms"])) is not None:
+            found[offset]["is_later"] = is_later
     reruns = {"has_reruns": True} if queue.job_records.has_reruns else {}
     return ReadResult({"jobs": [found[offset] for offset in offsets], **reruns})
 

@@ -90,14 +90,20 @@ class Jobs:
             return info | {"status": JobStatus.QUEUED}
         return info | {"attempt": span.attempt, "failures": span.failures, "status": status}
 
-    def find_submitted_ms(self, offset: int) -> int:
-        """Return the log time at which a job was submitted, or 0 if it is not known."""
+    def is_later(self, offset: int, term_ms: int) -> bool | None:
+        """Return whether a job was submitted since the start of a term, or None if that is no longer known."""
         if offset >= self.queue.next:
-            return 0
+            return None
+        is_of_this_term = offset >= self.state.firsts_of_term.get(self.queue.id, self.queue.next)
+        if is_of_this_term or term_ms == self.state.term_ms:
+            return is_of_this_term
         if not self.group.has_ended(offset):
-            return self.queue.extents.at(offset).stamp_ms
-        outcome = self.queue.outcomes.at(offset)
-        return 0 if outcome is None else outcome.submitted_ms
+            return self.queue.extents.at(offset).stamp_ms > term_ms
+        if (outcome := self.queue.outcomes.at(offset)) is None:
+            return None
+        # An outcome has only the time of the first job in its range.
+        is_known = outcome.submitted_ms > term_ms or outcome.stamp_ms <= term_ms
+        return outcome.submitted_ms > term_ms if is_known else None
 
     def lease_at(self, offset: int) -> Lease | None:
         """Return the lease that holds a message, or None if the message is not leased."""

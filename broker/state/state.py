@@ -14,6 +14,7 @@ pulls may find messages, and timers. These are not replicated.
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Sequence
 from itertools import islice, takewhile
@@ -134,6 +135,10 @@ class State(Meter):
         self.last_event = (0, -1)  # The position of the last event, as (log index, number within that entry).
         # Statistics of job wait and run times. They are local to this node and not replicated.
         self.job_figures = JobFigures()
+        # The log time at which this node last became the primary, and the first offset that each queue has used since.
+        # They are not replicated either. Imported messages do not count, because they keep their times.
+        self.term_ms: float = math.inf
+        self.firsts_of_term: dict[int, int] = {}
         self.weighed: tuple[int, Sequence[tuple[int, int, int]]] = (0, ())  # The cache of `measure.sizes_in`.
 
         # The attributes from `changes` to `unseen_queues` track what has changed, mainly for the next checkpoint.
@@ -378,6 +383,8 @@ class State(Meter):
         """Append the messages that `extent` locates to a queue or topic, recording their submitter and tasks."""
         if (submitter, kinds) != queue.submitters.latest:
             queue.submitters.begin_run(extent.first, submitter, kinds)
+        if queue.id not in self.firsts_of_term and extent.stamp_ms >= self.term_ms:
+            self.firsts_of_term[queue.id] = extent.first
         self.references.add(extent.entry_index, self.applied)
         queue.extents.append(extent)
         # Skip this in the usual case, in which the new jobs have the same task and resource needs as all others in the
@@ -534,6 +541,7 @@ class State(Meter):
                 del self.queues.loaded[queue.id]
                 self.unmeasured.pop(queue.id, None)
                 self.job_figures.forget(queue.id)
+                self.firsts_of_term.pop(queue.id, None)
         if more:
             self.unswept[queue.id] = queue
         elif queue.id in self.unswept:

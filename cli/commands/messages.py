@@ -93,22 +93,17 @@ def _send_stdin(send_all: Callable[..., Sent], once: str | None, size_max: int, 
     """Publish the lines of stdin. After a signal, say which line was stored last, and exit."""
     from ..common.arriving_lines import READ_BYTES, ArrivingInput, send_arriving  # Imported late to keep startup fast.
 
-    source, convert = ArrivingInput(sys.stdin.buffer), ""
-    signals, stdin = stop_by_signal(source.stop), io.BufferedReader(source, READ_BYTES)
+    source = ArrivingInput(sys.stdin.buffer)
+    source.signals, stdin = stop_by_signal(source.stop), io.BufferedReader(source, READ_BYTES)
     try:
         convert = "iconv -f UTF-16 -t UTF-8 | " if is_wide(stdin) else ""
         read = byte_lines(stdin, size_max=size_max)
         with output.counted(read, "lines") as lines, stored_lines(once, before_tail=convert):
-            sent = send_arriving(source, lines, send_all) if once is None else send_all(lines)
-        if not signals:
-            return sent
-        stored = (
-            f"lines 1 to {sent.messages} are stored" if sent.messages else ""
-        )  # The signal has ended the input too.
+            return send_arriving(source, lines, send_all) if once is None else send_all(lines)
     except Interrupted as error:
-        stored = error.hint if error.stored else ""
-    output.warn(f"a signal has stopped the command, and {stored or 'no line is stored'}", as_json)
-    raise click.exceptions.Exit(SIGNALLED + (signals[0] if signals else signal.SIGINT))
+        stored = f"lines 1 to {error.stored} are stored; {error.hint}" if once else error.hint
+        output.warn(f"{error.message}, and {stored if error.stored else 'no line is stored'}", as_json)
+        raise click.exceptions.Exit(SIGNALLED + next(iter(source.signals), signal.SIGINT)) from None
 
 
 @click.command(cls=Command)

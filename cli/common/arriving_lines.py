@@ -5,7 +5,7 @@ from __future__ import annotations
 import io
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from queue import Empty, Queue
 from typing import TYPE_CHECKING, BinaryIO, Final
 
@@ -16,6 +16,8 @@ if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
 
 READ_BYTES: Final = 1 << 16
+CHUNKS_AHEAD: Final = 4
+STOPPED: Final = "a signal has stopped the command"
 WAIT_S: Final = 0.25  # A line waits this long for further lines to share its batch.
 
 
@@ -24,7 +26,8 @@ class ArrivingInput(io.RawIOBase):
 
     def __init__(self, file: BinaryIO) -> None:
         self.before_read: Callable[[bool], None] = lambda is_paused: None
-        self._chunks: Queue[bytes | BaseException] = Queue(PART_BYTES // READ_BYTES)
+        self.signals: Sequence[int] = ()  # After a signal, the end of the file may be in the middle of a line.
+        self._chunks: Queue[bytes | BaseException] = Queue(CHUNKS_AHEAD)
         self._rest: bytes | BaseException | None = None
         # Python cannot exit while a thread holds the lock of a buffered stdin.
         threading.Thread(target=self._read_ahead, args=(getattr(file, "raw", file),), daemon=True).start()
@@ -34,7 +37,7 @@ class ArrivingInput(io.RawIOBase):
 
     def stop(self) -> None:
         """Make reading raise Interrupted after the data that has already been taken from the file."""
-        self._chunks.put(Interrupted("a signal has stopped the command"))
+        self._chunks.put(Interrupted(STOPPED))
 
     def readinto(self, buffer: WriteableBuffer) -> int:
         self.before_read(False)
@@ -45,6 +48,8 @@ class ArrivingInput(io.RawIOBase):
                 self.before_read(True)
         if isinstance(chunk := self._rest, BaseException):
             raise chunk
+        if not chunk and self.signals:
+            raise Interrupted(STOPPED)
         view = memoryview(buffer)
         count = min(len(chunk), len(view))
         view[:count] = chunk[:count]

@@ -9,6 +9,7 @@ This file is started by its path, because only a process with a single thread ca
 from __future__ import annotations
 
 import ctypes
+import errno
 import os
 import signal
 import sys
@@ -65,5 +66,6 @@ if __name__ == "__main__":
     try:
         os.execve(sys.argv[end + 1], *_find_command(sys.argv[end + 1 :]))
     except OSError as error:
-        sys.stderr.write(f"{sys.argv[end + 1]} cannot be started: {error.strerror}\n")
+        hint = ": does its first line name an interpreter, as #!/bin/sh?" * (error.errno == errno.ENOEXEC)
+        sys.stderr.write(f"{sys.argv[end + 1]} cannot be started: {error.strerror}{hint}\n")
         sys.exit(CANNOT_START)

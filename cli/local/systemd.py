@@ -101,6 +101,8 @@ def write_unit(folder: Path, install_dir: Path) -> Path:
             f"warning: this unit uses {DATA}, but {config} names {data}. To use another directory, move the data, give "
             "its absolute path as `data`, and write the unit again"
         )
+    elif data != Path(DATA) and not os.path.isdir(data):
+        output.note(f"Before the first start, run as root: install -d -o penstock -m 700 {shlex.quote(str(data))}")
     # Do not resolve symlinks, which would lead out of the virtual environment.
     program = Path(os.path.abspath(sys.executable)).with_name("penstock")
     in_home = any(path.is_relative_to(home) for path in (program, install_dir, data) for home in HOMES)

@@ -123,6 +123,7 @@ class Completions(Generic[J]):
         self._patience = Patience()
         self._connection: Any = None  # These two attributes make this object a `Holder`.
         self._terms = 0
+        self._rewound: set[QueueRef] = set()  # the queues whose streams are beyond the log, since a restore or import
 
     @property
     def over(self) -> bool:
@@ -159,6 +160,10 @@ class Completions(Generic[J]):
             self._round = deque(self._waiting)
         queue = self._round[0]
         waiting = self._waiting[queue]
+        if queue in self._rewound:
+            self._rewound.remove(queue)
+            del self._streams[queue]
+            self._new[queue] = [job for jobs in waiting.values() for job in jobs]
         if queue in self._new:
             ended = yield from queue.tie(self._begin(queue, waiting), self)
         else:
@@ -171,7 +176,10 @@ class Completions(Generic[J]):
     def _check_kept(self) -> Steps[None]:
         from .restores import check_handles  # imported here because few programs need it
 
-        count = self._connection.session.terms.count
+        count = (terms := self._connection.session.terms).count
+        for queue, stream in self._streams.items():
+            if terms.rewind(self._terms, stream.cursor) < stream.cursor:
+                self._rewound.add(queue)
         yield from check_handles(job for some in self._waiting.values() for jobs in some.values() for job in jobs)
         self._terms = count
 
@@ -186,7 +194,7 @@ class Completions(Generic[J]):
         for info in (yield from statuses(queue, {job.offset: None for job in new if job.cursor < stream.cursor})):
             must_exist(queue, info)
             if info.status not in UNFINISHED:
-                for job in waiting.pop(info.offset):
+                for job in waiting.pop(info.offset, ()):
                     job.info = info
                     ended.append(job)
         self._streams[ref] = stream

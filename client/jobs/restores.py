@@ -45,14 +45,16 @@ def check_handles(handles: Iterable[Any]) -> Steps[None]:
         if job._terms != (terms := job._connection.session.terms).count:
             groups.setdefault((terms, job._terms, job.queue), []).append(job)
     for (terms, before, queue), jobs in groups.items():
-        count = terms.count
+        count, term = terms.count, terms.find_next(before)
         # An id that a person has typed means the job that answers the first request.
         found = (job for job in jobs if job._ref.incarnation is not None and not _was_unknown(job))
         indexes = {job.offset: job._index for job in found}
-        for offset in (yield from find_lost(queue, terms.find_next(before), indexes)):
+        for offset in (yield from find_lost(queue, term, indexes)):
             raise make_error(queue, offset)
         for job in jobs:
             job._terms = count
+            if job.cursor >= term.start:  # The job was imported into another log.
+                job.cursor = job._index = 0
 
 
 def _was_unknown(job: Any) -> bool:

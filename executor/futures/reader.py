@@ -346,7 +346,9 @@ class FutureReader:
                 else:
                     self._fail_all(error)
             except NotFound as error:  # The queue was deleted, but the latest calls may be in a new one.
-                self._fail_all(error, keeps_sent=bool(self._waiting))
+                # After a restore, the next pass finds out which calls are lost.
+                if self._terms == self.connection.session.terms.count or not self._waiting:
+                    self._fail_all(error, keeps_sent=bool(self._waiting))
             except Exception as error:  # the client is closed, so tell the waiters
                 self._fail_all(error)
 
@@ -412,7 +414,9 @@ class FutureReader:
         term = self.connection.session.terms.find_next(count)
         # The index of a job that a call has adopted is only an upper bound.
         indexes = {offset: 0 if isinstance(it.receipt, KnownJob) else it.receipt.log_index for offset, it in calls}
-        offsets = {*self._run(find_lost(self.queue, term, indexes))}
+        offsets = set[int]()
+        with suppress(NotFound):  # The queue is gone, which the next read reports.
+            offsets.update(self._run(find_lost(self.queue, term, indexes)))
         for offset, call in calls:
             for each in call.with_twins() if offset in offsets else ():
                 each.fail(make_error(self.queue, offset))

@@ -23,6 +23,7 @@ def test_lines_arrive_while_the_input_is_open(daemon, queue, number):
             push.stdin.write(data)
             wait_until(lambda count=count: client.describe(queue).ready == count, "the lines")
         push.send_signal(number)
+        push.stdin.close()  # Ctrl-C also ends the program that writes the lines.
         assert push.wait(60) == 128 + number
         assert b"lines 1 to 3 are stored: continue with `tail -n +4`" in push.stderr.read()
         assert [it.body for it in client.peek(queue)] == [b"first", b"second", b"third"]

@@ -68,8 +68,9 @@ def site():
 def finish(client):
     """Complete each job with its own arguments."""
     with client.consumer("q", prefetch=0) as consumer:
-        for _ in range(client.describe("q").ready):
-            (message := consumer.receive(WAIT_S)).complete(message.arguments)
+        while client.describe("q").ready:  # Jobs that finish together share the time of the first one.
+            messages = consumer.receive_many(1000, WAIT_S)
+            consumer.complete_many(messages, [each.arguments for each in messages]).wait()
 
 
 def submit_others(client):
@@ -103,7 +104,21 @@ def test_lost_jobs_raise_and_earlier_jobs_give_their_results(site, is_forced):
     assert (new.result(WAIT_S), client.job(lost.id).result(WAIT_S)) == ("new", "other")
 
 
-def test_the_future_of_a_lost_job_fails_and_the_executor_goes_on(site):
+def test_a_program_that_waits_for_kept_jobs_gets_them(site):
+    jobs = [site.client.job(each.id) for each in site.client.submit_many("q", [1, 2])]
+    site.back_up()
+    for number in range(50):  # The restored log stays shorter than this one.
+        site.table.put("n", number)
+    with site.client.consumer("q", prefetch=0) as consumer:
+        completed = site.client.as_completed(jobs, WAIT_S)
+        consumer.receive(WAIT_S).complete(1).wait()
+        assert next(completed) is jobs[0]
+    site.restore(finish)
+    assert [each.result() for each in completed] == [2]
+
+
+@pytest.mark.parametrize("change", [submit_others, finish])
+def test_the_future_of_a_lost_job_fails_and_the_executor_goes_on(site, change):
     @penstock.task(queue="q")
     def echo(text): ...
 
@@ -115,7 +130,7 @@ def test_the_future_of_a_lost_job_fails_and_the_executor_goes_on(site):
         for number in range(20):  # The restored log stays shorter than this one.
             site.table.put("n", number)
         wait_until(lambda: site.client.describe("q").ready == 3, "the later jobs")
-        site.restore(submit_others)
+        site.restore(change)
         assert all(isinstance(each.exception(WAIT_S), penstock.NotFound) for each in lost)
         site.renew_session()
         new = executor.submit(echo, "new")
@@ -154,12 +169,14 @@ def test_watches_and_mirrors_read_the_table_again(site, writes):
 def test_handles_survive_an_export_and_an_import(site):
     job, array = site.client.submit("q", "one"), site.client.submit_many("q", [1, 2])
     finish(site.client)
+    site.client.job(array[1].id).result(WAIT_S, remove=True)
+    site.client.status()
     site.run("export", "--data", str(site.daemon.data), "--out", str(site.copy))
     site.daemon.stop()
     shutil.rmtree(site.daemon.data)
     site.daemon.start()
     site.run("import", stdin=site.copy.read_bytes())
-    assert (job.result(WAIT_S), array.statuses()) == ("one", {"done": 2})
+    assert (job.result(WAIT_S), array.statuses()) == ("one", {"done": 1, "expired": 1})
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
