@@ -431,6 +431,23 @@ def test_a_password_that_a_user_guesses_by_its_key_ends(office: Office, op: str)
 # -- what is one's own -------------------------------------------------------------------------------------------------
 
 
+def test_a_submitter_still_sees_that_her_jobs_are_done_after_their_records_have_gone(office: Office) -> None:
+    pia, paul, admin = office["pia"], office["paul"], office.admin
+    assert paul.do("append", wire.pack_payload([b"old"]), queue="q", count=1, delay_ms=10**9).ok
+    for offset in range(1, 21):
+        admin.ask("snapshot")
+        user, delay_ms = paul if offset % 10 == 0 else pia, 10**9 * (offset == 10)
+        assert user.do("append", wire.pack_payload([b"job"]), queue="q", count=1, delay_ms=delay_ms).ok
+        if offset != 10:
+            assert admin.do("ack", lease=admin.pull("q").ok["lease"], ranges=[[offset, 1]]).ok
+    assert admin.do("job_info", queue="q", offset=5).ok["user"] is None
+    assert [it["status"] for it in pia.do("job_status", queue="q", offsets=[1, 5, 9]).ok["jobs"]] == ["done"] * 3
+    assert pia.do("job_ranges", queue="q", offset=1, count=9).ok
+    assert denied(pia.do("job_status", queue="q", offsets=[5, 10]))
+    assert denied(pia.do("job_ranges", queue="q", offset=5, count=6))
+    assert paul.do("job_info", queue="q", offset=10).ok["user"] == "paul"
+
+
 def test_submitters_see_and_change_their_own_jobs_only(office: Office) -> None:
     """9, 10, 11"""
     pia, paul, lea = office["pia"], office["paul"], office["lea"]

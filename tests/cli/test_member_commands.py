@@ -53,6 +53,9 @@ def test_only_the_commands_of_admins_have_the_key(tmp_path):
         assert admin.submit_command(look).result(WAIT_S)["stdout"].startswith("pstk1_")
         job = ana.submit_command(look)
         assert job.wait(WAIT_S) == admin.job(job.id).retry().wait(WAIT_S) == "dead"
+        ana.schedules.add("look", "commands", {"command": look}, every="1d", task="penstock.command")
+        with pytest.raises(penstock.JobFailed, match="No such file"):
+            admin.schedules.run("look").result(WAIT_S)
         with pytest.raises(penstock.JobFailed, match="may not request users"):
             ana.submit_command([*PENSTOCK, "user", "list"]).result(WAIT_S)
         ordinary = ["sh", "-c", 'yes | head -1; echo "$0 $COLOUR $PWD"; env | grep -c PASSED || true']
