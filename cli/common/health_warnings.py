@@ -13,7 +13,6 @@ from ...client.alerts import name_node
 from ...common.errors import InvalidArgument, NotFound, PenstockError
 from ...common.units import age_text, moment_text
 from ...protocol.headers import pool_option
-from .exposure import warn_of_exposure
 
 if TYPE_CHECKING:
     from ...client import Client
@@ -75,6 +74,8 @@ def _check_waits(client: Client, offers: Sequence[PoolOffer]) -> Iterator[str]:
 
 
 def _check_exposure(client: Client, offers: Sequence[PoolOffer]) -> Iterator[str]:
+    from .exposure import warn_of_exposure
+
     for it in offers if client._connection.credentials is not None else ():
         queues = {queue for queue, task in it.runs if pool_option(task)}
         if queues and it.info.user is None and not it.confines:

@@ -22,7 +22,7 @@ from ...broker import config_file
 from ...common.durable_file import write_durably
 from ...common.errors import AlreadyExists, InvalidArgument, NoQuorum, NotFound, Timeout
 from ...common.system import system
-from ...compute.calls import member_commands
+from ...compute.calls.commands import CONFINEMENT
 from ..common.exit_codes import Refused
 from . import hiding
 from .node_folder import connect_with, node_token
@@ -84,11 +84,16 @@ class Confinement:
             "PENSTOCK_CONTEXT": "",
         }
 
-    def publish(self) -> None:
-        """Let the pools that start from now on confine single commands, and tell running pools about new secrets."""
-        file, (_, variables) = self._data / COMMANDS_FILE, self.command
-        write_durably(file, json.dumps([self._hiding([]), variables]).encode())
-        os.environ[member_commands.VARIABLE] = str(file.absolute())
+    def publish(self) -> bool:
+        """Tell the pools how to confine single commands. Return False if the broker is not ready."""
+        is_new = not self.token
+        if is_new and not self.make_token():
+            return False
+        if self.replaced_secrets() or is_new:
+            file, (_, variables) = self._data / COMMANDS_FILE, self.command
+            write_durably(file, json.dumps([self._hiding([]), variables]).encode())
+            os.environ[CONFINEMENT] = str(file.absolute())
+        return True
 
     def replaced_secrets(self) -> list[str]:
         """Return the secret files that are new or replaced since the last call. A running pool can read them.

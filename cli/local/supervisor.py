@@ -191,13 +191,15 @@ def supervise(
             if key_file is not None and not has_key:
                 files.look()
                 has_key = _give_token(data, key_file, files) if confined is None else confined.make_token()
-                has_key = has_key and (of_members is None or _publish(of_members))
-            if has_key and of_members is not None and of_members.replaced_secrets():
-                of_members.publish()
+            try:
+                is_ready = has_key and (of_members is None or of_members.publish())
+            except (PenstockError, OSError) as error:  # For example, the disk is full, and only the pool can empty it.
+                log.warning("commands may not be confined until the next start: %s", error)
+                is_ready, of_members, is_exposed = has_key, None, True
             if has_key and is_exposed and _queues_of_all(pool_processes) is not None:
                 is_exposed = not _log_exposure(data, key_file, pool_processes)
             _hide_replaced_secrets(confined, pool_processes)
-            for each in pool_processes if has_key or not (has_users or confined or of_members) else ():
+            for each in pool_processes if is_ready or not (has_users or confined or of_members) else ():
                 each.restart_if_ended(time.monotonic())
             queues = _queues_of_all(pool_processes) if is_starting or ready is not None else None
             if queues is not None or any(each.failures for each in pool_processes):
@@ -270,12 +272,6 @@ def _hide_replaced_secrets(confined: Confinement | None, pool_processes: Sequenc
         for each in pool_processes:
             if each.process is not None and not retire_pool(each.process.pid, _state_dir()):
                 each.process.terminate()
-
-
-def _publish(of_members: Confinement) -> bool:
-    if has_token := of_members.make_token():
-        of_members.publish()
-    return has_token
 
 
 def _log_exposure(data: Path, key_file: Path | None, pool_processes: Sequence[_PoolProcess]) -> bool:

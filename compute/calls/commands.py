@@ -46,7 +46,6 @@ from ..tasks.ending import Killed
 from ..tasks.task import Task
 from .command_output import Output
 from .loaded_call import FinalError
-from .member_commands import find_confinement
 
 if os.name != "nt":  # `penstock.testing` imports this module on Windows too.
     from ..process import program_runner
@@ -60,6 +59,7 @@ POLL_S = 0.1  # the seconds between checks for cancellation and the time limit
 # its own signal first so that it does not blame the job.
 SIGNALS_S = 0.2
 SAVING_S = 4.0  # The supervisor kills a worker process one second after this much time beyond the time limit.
+CONFINEMENT = "PENSTOCK_POOL_CONFINEMENT"  # This variable names the file that `member_commands.py` reads.
 SAVED = 75  # EX_TEMPFAIL, the exit code of a command that has saved its state and wants to run again
 
 # A command that inherited these variables would act as a rank of the pool. PYTHONSAFEPATH, which the pool sets for its
@@ -111,7 +111,11 @@ def run_command(
     job, running = current_job(), running_call()
     assert running is not None
     running.polls_notices = True
-    confined = find_confinement(job, running)
+    confined = None
+    if file := os.environ.get(CONFINEMENT):
+        from .member_commands import find_confinement  # Imported late to keep startup fast.
+
+        confined = find_confinement(file, job, running)
     limited = {} if confined is None else confined.variables
     environment = _environment(job, inherited or {}, {"PWD": cwd or os.getcwd(), **limited, **(env or {})})
     program = _find(command[0], cwd or os.getcwd(), environment)

@@ -19,7 +19,6 @@ from ..tasks.current_job import CurrentJob, Running
 if TYPE_CHECKING:
     from ...client import Client
 
-VARIABLE: Final = "PENSTOCK_POOL_CONFINEMENT"  # The path of that file.
 PASSED: Final = "PENSTOCK_PASSED_"  # `cli/local/hiding.py` removes this prefix from the names of variables.
 
 
@@ -36,9 +35,9 @@ class Confined(NamedTuple):
         return [*self.words, program, *command[1:]], {**own, **passed, PASSED: command[0]}
 
 
-def find_confinement(job: CurrentJob, running: Running) -> Confined | None:
+def find_confinement(path: str, job: CurrentJob, running: Running) -> Confined | None:
     """Return how to confine a job's command, or None if it runs with the rights of the pool."""
-    if not (path := os.environ.get(VARIABLE)) or running.origin.read(lambda client: _is_of_admin(client, job.id)):
+    if running.origin.read(lambda client: _is_of_admin(client, job.id)):
         return None
     with open(path, encoding="utf-8") as file:
         return Confined(*json.load(file))

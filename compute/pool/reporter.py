@@ -21,7 +21,7 @@ from ...common.errors import PenstockError
 from ...protocol.headers import COMMAND
 from ...protocol.limits import PATH_MAX, REASON_LISTED_MAX, WANTED_MAX, WORKERS_MAX
 from ...protocol.version import PROTOCOLS, RESULTS_PROTOCOL
-from ..calls import member_commands
+from ..calls.commands import CONFINEMENT
 from ..process.usage import UsageMeter
 from .registry import PoolState
 
@@ -75,7 +75,7 @@ class PoolReporter:
                 offer: dict[str, object] = {"runs": self.runs[:WANTED_MAX], "path": path if is_plain else ""}
                 if self._client._connection.session.revision >= PROTOCOLS[RESULTS_PROTOCOL].revision:
                     offer |= {"defaults": self.defaults, "blocks": True}
-                if os.environ.get(member_commands.VARIABLE):
+                if os.environ.get(CONFINEMENT):
                     offer["confines"] = True
                 report = operations.report_pool(info, self._client._connection.session.revision, offer)
                 self.drained = self._client._run(report)

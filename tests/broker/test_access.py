@@ -439,9 +439,9 @@ def test_a_submitter_still_sees_that_her_jobs_are_done_after_their_records_have_
         user, delay_ms = paul if offset % 10 == 0 else pia, 10**9 * (offset == 10)
         assert user.do("append", wire.pack_payload([b"job"]), queue="q", count=1, delay_ms=delay_ms).ok
         if offset != 10:
-            assert admin.do("ack", lease=admin.pull("q").ok["lease"], ranges=[[offset, 1]]).ok
+            assert admin.do("ack", lease=admin.pull("q").ok["lease"], ranges=[[offset, 1]]).ok == {}
     assert admin.do("job_info", queue="q", offset=5).ok["user"] is None
-    assert [it["status"] for it in pia.do("job_status", queue="q", offsets=[1, 5, 9]).ok["jobs"]] == ["done"] * 3
+    assert [it["acked"] for it in pia.do("job_status", queue="q", offsets=[1, 5, 9]).ok["jobs"]] == [True] * 3
     assert pia.do("job_ranges", queue="q", offset=1, count=9).ok
     assert denied(pia.do("job_status", queue="q", offsets=[5, 10]))
     assert denied(pia.do("job_ranges", queue="q", offset=5, count=6))
