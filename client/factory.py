@@ -25,7 +25,7 @@ SELECTOR_LOOP = "use a selector loop: asyncio.Runner(loop_factory=asyncio.Select
 
 
 class Redirect:
-    """The test broker that stands in for the default broker, and the connections that were led there."""
+    """The test broker that replaces the default broker, and the connections that were redirected to it."""
 
     def __init__(self, endpoints: list[str], inherited: str | None) -> None:
         self.endpoints = endpoints

@@ -18,9 +18,8 @@ from .errors import visible
 
 LEVELS = ("debug", "info", "warning", "error")
 PRIORITIES = {logging.CRITICAL: "<2>", logging.ERROR: "<3>", logging.WARNING: "<4>", logging.INFO: "<6>"}
-TO_JOURNAL = (
-    "PENSTOCK_POOL_JOURNAL"  # A pool tells its ranks about the journal, since a launcher forwards their output.
-)
+# A pool sets this variable for its ranks, which cannot detect the journal if a launcher forwards their output.
+TO_JOURNAL = "PENSTOCK_POOL_JOURNAL"
 LINES_MAX = 10_000  # The maximum number of buffered lines. Further lines are dropped.
 END_S = 1.0  # How long an exiting process waits for its last log lines to be written.
 

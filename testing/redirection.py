@@ -1,4 +1,4 @@
-"""Leads `connect()` without an address to the broker of the running test.
+"""Redirects `connect()` without an address to the broker of the running test.
 
 An application may cache its client, and create its queues only once. So a test broker stays open for as long as such a
 client is in use, just as the real broker would.

@@ -81,7 +81,7 @@ class Submitters:
         self._store = store
         # The first offset that each row on disk covers, or None if not loaded yet.
         self._stored: list[int] | None = None
-        self._swept = 0  # The next sweep starts at this offset.
+        self._swept = 0  # The next sweep starts with the first row after this offset.
         # The row that was last read from disk, as (its first offset, offsets at which the origin changes, origins).
         self._read: tuple[int, list[int], list[Origin]] = (-1, [], [])
 

@@ -22,7 +22,7 @@ WAIT_S: Final = 0.25  # A line waits this long for further lines to share its ba
 
 
 class ArrivingInput(io.RawIOBase):
-    """A file whose reader can do other work in a pause, and can be stopped. A thread reads ahead, as on any system."""
+    """A file that calls `before_read` while it waits for data. It uses a thread, because Windows cannot poll pipes."""
 
     def __init__(self, file: BinaryIO) -> None:
         self.before_read: Callable[[bool], None] = lambda is_paused: None

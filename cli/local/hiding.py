@@ -49,7 +49,7 @@ def _check(result: int, what: str) -> None:
 
 
 def _find_command(words: list[str]) -> tuple[list[str], dict[bytes, bytes]]:
-    """Return the words and variables of the command. With PASSED, the caller has kept them from this process."""
+    """Return the command's words and variables, and remove the prefix PASSED from the names of the variables."""
     passed = {name.removeprefix(PASSED): value for name, value in os.environb.items() if name.startswith(PASSED)}
     name = passed.pop(b"", None)
     return (words, {**os.environb}) if name is None else ([os.fsdecode(name), *words[1:]], passed)

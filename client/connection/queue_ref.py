@@ -23,7 +23,7 @@ def warn_of_stale_key(once: object, queue: str) -> None:
 
 
 class Holder(Protocol):
-    """Whoever keeps the offsets of jobs. `_terms` is the `Terms.count` at which they were last known to be valid."""
+    """An object that stores job offsets. `_terms` is the `Terms.count` at which the offsets were last checked."""
 
     _connection: Any
     _terms: int

@@ -18,7 +18,7 @@ class Term(NamedTuple):
 
 
 class Terms:
-    """`count` is the number of changes so far. Whoever keeps a log index or a job's offset also keeps this number."""
+    """The changes of the term. Code that stores a log index or a job's offset also stores their number, `count`."""
 
     def __init__(self) -> None:
         self.count = 0

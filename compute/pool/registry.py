@@ -141,7 +141,7 @@ class StateWriter:
 
 
 def default_folder() -> Path:
-    """Return a directory in XDG_RUNTIME_DIR, in that of the system service, or else in the temporary directory."""
+    """Return a directory under XDG_RUNTIME_DIR, under /run/penstock for the service's user, or else under TMPDIR."""
     runtime = os.environ.get("XDG_RUNTIME_DIR")
     # The service has its own /tmp, and `su` keeps the variable of the previous user.
     if os.getuid() and _is_own(SERVICE_FOLDER) and not (runtime and _is_own(runtime)):

@@ -57,10 +57,10 @@ if TYPE_CHECKING:
 
     from ...client import Client, JobOutcome
 
-# The output of a batch task goes to the logs of at most this many of its jobs, to limit the log volume.
 WRAP_COROUTINE: Final = (
     "define `async def call(): return await function(...)`, and write `await job.step(name, call)` in an async task"
 )
+# The output of a batch task goes to the logs of at most this many of its jobs, to limit the log volume.
 LOGGED_MAX: Final = 10
 
 

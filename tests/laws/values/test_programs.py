@@ -10,7 +10,7 @@ pytestmark = pytest.mark.slow
 for library in ("attrs", "pandas", "pydantic"):
     pytest.importorskip(library)
 
-PLAN = draw(1, count=40)
+PLAN = draw(1, count=60)
 REVEALING = {
     "first": draw(1, count=12, kind="enum", law="executors"),
     "edited": draw(1, count=20, kind="settings", law="executors"),
