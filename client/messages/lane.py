@@ -182,6 +182,7 @@ class Lane:
 
     def _finish(self, tracked: TrackedBatch) -> None:
         self._backlog.discard(tracked)
+        tracked.sequels.clear()
         tracked.owner._finish(tracked)
         tracked.announce()
 
@@ -195,10 +196,11 @@ class Lane:
         is_taken = isinstance(error, errors.AlreadyExists)
         if self._is_unlimited and not is_taken:
             self._is_unlimited = None  # The queue may have got a limit.
+        leaves_gap = not (is_hopeless or is_taken) and any(each.sequels for each in group)
         if len(group) > 1 and (is_hopeless or fullness):
             self._size = max(1, size)
             self._put_back(group)
-        elif not (self.is_repeating or isinstance(error, OUTAGES) or any(map(self._may_be_owed, group))):
+        elif not (self.is_repeating or leaves_gap or isinstance(error, OUTAGES) or any(map(self._may_be_owed, group))):
             for tracked in group:
                 self._give_up(tracked, error)
         elif is_taken and head.is_atomic and count > 1:
@@ -283,13 +285,16 @@ class Lane:
             self._missing_ms = now_ms
         # A blocked `send` would keep the program from stopping.
         is_over = isinstance(error, OUTAGES) or (self._backlog.is_heavy and self._inputs.is_stopping)
-        oldest, final = self._inputs.find_oldest(), dict[TrackedBatch, bool]()
-        for tracked in self._waiting:
+        oldest, final, kept = self._inputs.find_oldest(), dict[TrackedBatch, bool](), dict[TrackedBatch, None]()
+        for tracked in reversed(self._waiting):
             is_late = self._missing_ms is not None and now_ms - max(self._missing_ms, tracked.parked_ms) >= MISSING_MS
-            if is_late or is_over or tracked.is_asked or not self._may_be_owed(tracked, oldest):
+            is_needed = self._may_be_owed(tracked, oldest) or any(each in kept for each in tracked.sequels)
+            if is_late or is_over or tracked.is_asked or not is_needed:
                 final[tracked] = is_late
-        self._waiting = deque(each for each in self._waiting if each not in final)
+            else:
+                kept[tracked] = None
+        self._waiting = deque(reversed(kept))
         if lost := sum(each.left for each in final if each.is_bypassed):
             log.error(LOST, lost, self.queue)
-        for tracked, is_late in final.items():
+        for tracked, is_late in reversed(final.items()):
             self._give_up(tracked, error, blames_input=is_late)

@@ -179,6 +179,18 @@ class SendTracker:
                 outputs.origin = origin
         return outputs
 
+    def note_return(self, since: int, receivers: set[Trail]) -> None:
+        """Link the unanswered outputs of a nacked or released message, so that a refusal leaves no gap among them."""
+        for trail in {self.find_trail(), *receivers}:
+            later: dict[Carrier, TrackedBatch] = {}
+            for share in reversed(trail.shares.values()):
+                if share.clocks[-1] < since:
+                    break
+                if not (tracked := share.tracked).batch.done:
+                    if tracked.lane in later and later[tracked.lane] not in tracked.sequels:
+                        tracked.sequels.append(later[tracked.lane])
+                    later[tracked.lane] = tracked
+
     def note_raised(self, owner: BatchOwner, error: PenstockError, batches: Sequence[Batch], is_closing: bool) -> None:
         """Note that `flush` or `close` gives the caller an error for these batches.
 

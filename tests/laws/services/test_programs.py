@@ -39,6 +39,10 @@ def test_a_service_that_once_failed_obeys_the_laws(seed):
     check(draw(seed, marker="none", put_off=False))
 
 
+def test_a_transaction_that_meets_a_full_queue_leaves_no_gap():
+    check(draw(9200014))
+
+
 @pytest.mark.parametrize("style", CHOICES["style"])
 @pytest.mark.parametrize("parts", DELICATE, ids=lambda parts: "-".join(map(str, parts.values())))
 def test_a_delicate_service_obeys_the_laws(parts, style):
