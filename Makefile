@@ -102,14 +102,16 @@ coverage: $(GROUPS) $(if $(filter quick,$(TIER)),$(TESTS),install-all) ## Measur
 bench: $(PACKAGE) ## Measure throughput and latency.
 	@$(BIN)/penstock bench
 
-# make bench-ratio AGAINST=main~5 [CASES=publish,latency] [ROUNDS=6]. It fails if a ratio is below FLOOR. OF=REVISION
-# measures that revision instead of the working tree, and JSON=1 prints JSON.
+# make bench-ratio AGAINST=main~5 [CASES=publish,latency]. A case gets ROUNDS rounds, and up to MAX_ROUNDS while its
+# interval includes FLOOR. It fails if the interval is below FLOOR. OF=REVISION measures that revision instead of the
+# working tree, and JSON=1 prints JSON.
 ROUNDS ?= 6
+MAX_ROUNDS ?= 20
 FLOOR  ?= 0.95
 bench-ratio: $(READY) ## Compare the speed with that of another revision: AGAINST=main~5.
 	@test -n "$(AGAINST)" || { echo "make: say which revision to compare with: make bench-ratio AGAINST=main~5" >&2; exit 2; }
 	@PYTHONPATH=benchmarks $(BIN)/python -P -m ratio "$(AGAINST)" --cases "$(CASES)" --rounds $(ROUNDS) --floor $(FLOOR) \
-		$(if $(OF),--of "$(OF)") $(if $(JSON),--json)
+		--max-rounds $(MAX_ROUNDS) $(if $(OF),--of "$(OF)") $(if $(JSON),--json)
 
 bench-peers: $(READY) ## Print the tables of the performance page, for the peers that are installed: [ONLY=brokers].
 	@$(INSTALL) --group peers

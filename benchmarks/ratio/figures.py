@@ -5,9 +5,11 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 from statistics import median
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 CONFIDENCE = 0.95  # The confidence level of the interval, provided that there are enough rounds.
+
+Verdict = Literal["yes", "NO", "undecided"]
 
 
 class Pair(NamedTuple):
@@ -29,6 +31,12 @@ class Ratio(NamedTuple):
     low: float
     high: float
     confidence: float
+
+    def judge(self, floor: float) -> Verdict:
+        """Return whether the true ratio reaches `floor`. A failure needs an interval with the full confidence."""
+        if self.low >= floor:
+            return "yes"
+        return "NO" if self.high < floor and self.confidence >= CONFIDENCE else "undecided"
 
 
 def ratio_of(ratios: Sequence[float]) -> Ratio:

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import random
 import subprocess
 from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
-from ratio.__main__ import main
+from ratio.__main__ import main, measure
 from ratio.cases import CASES, DEFAULT, CannotMeasure, chosen
 from ratio.figures import Pair, ratio_of
 from ratio.revision import Revision, checked_out
@@ -49,6 +50,48 @@ def test_one_round_has_no_confidence() -> None:
 def test_no_rounds_have_no_ratio() -> None:
     with pytest.raises(ValueError, match="no rounds"):
         ratio_of([])
+
+
+class Noisy:
+    """A revision whose single measurements vary by 10%, as on a shared machine."""
+
+    name = "a noisy revision"
+
+    def __init__(self, speed, seed, noise=0.1):
+        self.speed, self.random, self.noise = speed, random.Random(f"{speed} {seed}"), noise
+
+    def bench(self, name, case):
+        return {"rate": self.speed * self.random.lognormvariate(0, self.noise)}
+
+
+def judge(speed, seed, rounds=6, noise=0.1):
+    row = measure("publish", Noisy(1000, -seed - 1, noise), Noisy(speed, seed, noise), rounds, 20, 0.95)
+    return row["verdict"], len(row["ratios"])
+
+
+def test_equal_revisions_do_not_fail_by_chance():
+    verdicts = [judge(1000, seed, rounds) for seed in range(50) for rounds in (1, 6)]
+    assert {verdict for verdict, _ in verdicts} == {"yes", "undecided"}
+    assert {rounds for verdict, rounds in verdicts if verdict == "undecided"} == {20}
+
+
+def test_a_loss_of_15_percent_nearly_always_fails_and_never_passes():
+    verdicts = [judge(850, seed)[0] for seed in range(100)]
+    assert verdicts.count("NO") >= 90
+    assert "yes" not in verdicts
+
+
+def test_a_clear_case_gets_no_further_rounds():
+    assert judge(1000, 0, noise=0) == ("yes", 6)
+    assert judge(850, 0, noise=0) == ("NO", 6)
+    assert judge(850, 0, rounds=2, noise=0) == ("NO", 6)
+
+
+@pytest.mark.parametrize(("speed", "verdict", "status"), [(1300, "yes", 0), (950, "undecided", 0), (850, "NO", 1)])
+def test_the_command_prints_the_verdict_and_fails_only_for_a_proven_loss(speed, verdict, status, monkeypatch):
+    monkeypatch.setattr("ratio.__main__._prepared", lambda revision, _: Noisy(1000 if revision else speed, 0))
+    result = CliRunner().invoke(main, ["HEAD", "--cases", "publish"])
+    assert (result.stdout.split()[-1], result.exit_code) == (verdict, status)
 
 
 def test_of_a_time_less_is_faster() -> None:
