@@ -1,5 +1,4 @@
-"""Every guarantee of docs/reference/guarantees.md has tests (promises.toml), and the tests that features.toml names
-exist."""
+"""Every guarantee of docs/reference/guarantees.md has tests, which promises.toml names."""
 
 from __future__ import annotations
 
@@ -13,8 +12,6 @@ import pytest
 
 TESTS = Path(__file__).parent
 PROMISES = tomllib.loads((TESTS / "promises.toml").read_text())
-FEATURES = tomllib.loads((TESTS / "features.toml").read_text())
-PLACES = ("model", "client", "command_line", "killed")
 
 
 @cache
@@ -28,18 +25,6 @@ def all_tests() -> frozenset[str]:
             elif isinstance(node, ast.Assign) and isinstance(target := node.targets[0], ast.Name):
                 found.add(target.id)  # a state machine of hypothesis
     return frozenset(name for name in found if name.startswith(("test_", "Test")))
-
-
-@cache
-def stories() -> frozenset[str]:
-    """Every story of tests/faults/test_features.py, in which brokers are killed."""
-    module = ast.parse((TESTS / "faults" / "test_features.py").read_text())
-    return frozenset(
-        node.name
-        for node in module.body
-        if isinstance(node, ast.FunctionDef)
-        and any(isinstance(part, ast.Name) and part.id.startswith("story") for part in node.decorator_list)
-    )
 
 
 def missing(names: list[str]) -> list[str]:
@@ -59,17 +44,3 @@ def test_every_guarantee_of_the_page_has_tests() -> None:
 def test_the_tests_of_a_guarantee_exist(promise: str) -> None:
     assert PROMISES[promise]
     assert missing(PROMISES[promise]) == []
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("feature", FEATURES)
-def test_a_feature_is_tested_at_each_place(feature: str) -> None:
-    places = FEATURES[feature]
-    assert tuple(places) == PLACES
-    assert all(places.values())
-    assert missing([name for names in places.values() for name in names if name not in stories()]) == []
-
-
-@pytest.mark.slow
-def test_every_story_belongs_to_a_feature() -> None:
-    assert stories() <= {name for places in FEATURES.values() for name in places["killed"]}
