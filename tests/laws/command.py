@@ -177,11 +177,13 @@ def compare_releases(plans: list, options: argparse.Namespace) -> int:
 def report_findings(plan, findings: dict, version: tuple[int, ...], options: argparse.Namespace) -> str:
     """Print how a seed compares with the release `version`, and return the verdict."""
     verdict, lines = "differs" if findings else "holds", []
-    for (pairing, name), text in findings.items():
-        lines.append(f"    {pairing}, {name}: {text}")
-        if pairing != rounds.OLD_CLIENTS and (reason := release.find_intention(name, version)):
-            lines.append(f"      intended: {reason}")
-        else:
+    for (pairing, name), finding in findings.items():
+        lines.append(f"    {pairing}, {name}: {finding.text}")
+        intention = None if pairing == rounds.OLD_CLIENTS else release.find_intention(name, version)
+        if intention is not None:
+            extent = f"up to {intention.ceiling:g} more for each job or message, and here {finding.excess:.2f}"
+            lines.append(f"      intended: {intention.reason}; {extent}")
+        if intention is None or finding.excess > intention.ceiling:
             verdict = "FAILED"
     if findings:
         lines.append(f"    repeat: {repeating_command(plan.seed, options)}")

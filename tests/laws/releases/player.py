@@ -29,7 +29,7 @@ from ..services import run as service_run
 from ..services.laws import forwarded
 from ..services.plan import FAULTS, INPUTS
 from ..stage import Setup, Stage
-from .comparison import FAILED_BATCH, FAILED_LIST, FAILED_NEIGHBOUR, LOSS, MISSING_QUEUE, Fate, Fates
+from .comparison import FAILED_BATCH, FAILED_LIST, FAILED_NEIGHBOUR, LOSS, MISSING_QUEUE, Fate, Outcome
 from .release import WORKING_TREE, Release
 
 
@@ -44,13 +44,15 @@ class Order(NamedTuple):
     bug: str
 
 
-def play_jobs(setup: Setup, plan, directory: Path) -> Fates:
+def play_jobs(setup: Setup, plan, directory: Path) -> Outcome:
     with Stage(directory, setup) as stage:
         history = job_run.record(plan, stage)
     done = {job for job, each in history.outcomes.items() if (each.status, each.value) == ("done", 2 * job)}
     jobs = {*range(0 if plan.sharing == "keys" else NEWCOMER, plan.count)} - history.cancelled
     troubles = find_troubles(history)
-    return {job: Fate(job in done, len(history.calls_of[job]), troubles.get(job, "")) for job in jobs}
+    fates = {job: Fate(job in done, len(history.calls_of[job]), troubles.get(job, "")) for job in jobs}
+    calls = history.of_main_task()
+    return Outcome(fates, {"processes": len({call.pid for call in calls}), "calls": len(calls)})
 
 
 def find_troubles(history: History) -> dict[int, str]:
@@ -69,7 +71,7 @@ def find_troubles(history: History) -> dict[int, str]:
     return troubles
 
 
-def play_service(order: Order, plan, directory: Path) -> Fates:
+def play_service(order: Order, plan, directory: Path) -> Outcome:
     plan = plan.changed(seed=plan.seed + order.round)  # With the same seed, a simulation would repeat its luck.
     with planted(resolve_name(order.bug)) if order.bug else nullcontext(), quiet():
         history = service_run.record(plan, directory / "story.log", service_run.FaultByProgress)
@@ -85,7 +87,8 @@ def play_service(order: Order, plan, directory: Path) -> Fates:
             trouble = FAILED_NEIGHBOUR
         succeeded = number not in history.dead and arrived.issuperset(plan.lines_of(number))
         fates[number] = Fate(succeeded, history.runs[number], trouble)
-    return fates
+    outputs = sum(len(history.lines(queue)) for queue in plan.output_queues)
+    return Outcome(fates, {"outputs": outputs, "restarts": len(history.restarts), "seconds": round(history.seconds)})
 
 
 def import_from(release: Release, module: str) -> ModuleType:
@@ -108,8 +111,8 @@ def simulate_broker(broker: Release) -> None:
     connection.Calls = import_from(WORKING_TREE, "testing.simulation.connection").Calls
 
 
-def play_safely(play, parent: Path, plan) -> tuple[int, Fates | str]:
-    """Return the seed and its fates, or a traceback in place of the fates."""
+def play_safely(play, parent: Path, plan) -> tuple[int, Outcome | str]:
+    """Return the seed and its outcome, or a traceback in place of the outcome."""
     directory = parent / str(plan.seed)
     directory.mkdir()
     try:
@@ -118,7 +121,7 @@ def play_safely(play, parent: Path, plan) -> tuple[int, Fates | str]:
         return plan.seed, traceback.format_exc(limit=-4)
 
 
-def play_all(order: Order, directory: Path) -> dict[int, Fates | str]:
+def play_all(order: Order, directory: Path) -> dict[int, Outcome | str]:
     if order.subject == "services":
         simulate_broker(order.broker)
         gc.freeze()
@@ -137,7 +140,7 @@ def main(directory: Path) -> None:
     assert (order.clients.code / "__init__.py").samefile(penstock.__file__), f"{penstock.__file__} is another release"
     logging.disable(logging.WARNING)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-    (directory / "fates.pickle").write_bytes(pickle.dumps(play_all(order, directory)))
+    (directory / "outcomes.pickle").write_bytes(pickle.dumps(play_all(order, directory)))
 
 
 if __name__ == "__main__":

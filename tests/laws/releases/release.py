@@ -22,15 +22,26 @@ INTRODUCED = {
     },
     (0, 9, 0): {("marker", "transaction"): "none", ("marker", "submit"): "none", ("put_off", True): False},
 }
+
+
+class Intention(NamedTuple):
+    """Why a release does worse on purpose. `ceiling` is the most that this may add for each job or message."""
+
+    reason: str
+    ceiling: float
+
+
 LARGER_BATCHES = "batches grow sooner, so a failed call holds more jobs (decision 67)"
+NO_DROPS = "a service no longer gets past a refusal by dropping its outputs (decision 63)"
+NAMED_QUEUE = "a handler's NotFound counts, since its message may name the queue (decision 63)"
 # For each version, what its pools and clients do worse on purpose. Each entry needs an upgrade note in the changelog.
 INTENDED = {
     (0, 8, 0): {
-        f"reruns {FAILED_BATCH}": LARGER_BATCHES,
-        f"reruns {FAILED_LIST}": LARGER_BATCHES,
-        f"failures {FAILED_LIST}": LARGER_BATCHES,
-        f"reruns {LOSS}": "a service no longer gets past a refusal by dropping its outputs (decision 63)",
-        f"failures {MISSING_QUEUE}": "a handler's NotFound counts, since its message may name the queue (decision 63)",
+        f"reruns {FAILED_BATCH}": Intention(LARGER_BATCHES, 2),
+        f"reruns {FAILED_LIST}": Intention(LARGER_BATCHES, 2),
+        f"failures {FAILED_LIST}": Intention(LARGER_BATCHES, 0.25),
+        f"reruns {LOSS}": Intention(NO_DROPS, 1),
+        f"failures {MISSING_QUEUE}": Intention(NAMED_QUEUE, 0.25),
     }
 }
 
@@ -61,9 +72,9 @@ def unpack(revision: str, directory: Path) -> Release:
     return Release(path / "penstock", str(python))
 
 
-def find_intention(finding: str, version: tuple[int, ...]) -> str:
-    """Return the reason why a release after `version` has accepted a finding, or "" if none has."""
-    return next((reasons[finding] for since, reasons in INTENDED.items() if version < since and finding in reasons), "")
+def find_intention(finding: str, version: tuple[int, ...]) -> Intention | None:
+    """Return why a release after `version` has accepted a finding, or None if no release has."""
+    return next((known[finding] for since, known in INTENDED.items() if version < since and finding in known), None)
 
 
 def replace_new_choices(plan, version: tuple[int, ...]) -> dict[str, object]:

@@ -8,10 +8,11 @@ import pickle
 import subprocess
 from collections import defaultdict
 from contextlib import ExitStack
+from math import inf
 from pathlib import Path
 
 from ..stage import HERE
-from .comparison import ROUNDS, Fates, find_regressions
+from .comparison import ROUNDS, Finding, Outcome, find_regressions
 from .player import Order
 from .release import WORKING_TREE, Release
 
@@ -39,10 +40,10 @@ def compare(plans: list, old: Release, directory: Path, options: argparse.Namesp
             if chosen := [plan for plan in plans if (plan.seed, name) in controls | suspects.keys()]:
                 bug = options.bug if name == NEW else ""
                 orders[name] = Order(options.subject, chosen, number, *releases, parallel, options.patience, bug)
-        for (seed, name), fates in play_orders(orders, directory / f"round{number + 1}").items():
-            if isinstance(fates, str):  # Even an error of the control is a finding, since nothing was compared.
-                findings[seed][name, "error"] = fates
-            played[seed, name].append(fates)
+        for (seed, name), outcome in play_orders(orders, directory / f"round{number + 1}").items():
+            if isinstance(outcome, str):  # Even an error of the control is a finding, since nothing was compared.
+                findings[seed][name, "error"] = Finding(outcome, inf)
+            played[seed, name].append(outcome)
         suspects = {
             (seed, name): found
             for seed, name in suspects
@@ -51,11 +52,11 @@ def compare(plans: list, old: Release, directory: Path, options: argparse.Namesp
         if not suspects:
             break
     for (seed, name), found in suspects.items():
-        findings[seed] |= {(name, kind): text for kind, text in found.items()}
+        findings[seed] |= {(name, kind): finding for kind, finding in found.items()}
     return findings
 
 
-def play_orders(orders: dict[str, Order], directory: Path) -> dict[tuple[int, str], Fates | str]:
+def play_orders(orders: dict[str, Order], directory: Path) -> dict[tuple[int, str], Outcome | str]:
     """Play the pairings at the same time, so that they meet the same load."""
     environment, players, played = os.environ | {"PYTHONPATH": str(HERE.parent)}, {}, {}
     with ExitStack() as stack:
@@ -69,6 +70,6 @@ def play_orders(orders: dict[str, Order], directory: Path) -> dict[tuple[int, st
         for name, player in players.items():
             if player.wait():
                 raise RuntimeError(f"the programs could not be played as {name}")
-            results = pickle.loads((directory / name / "fates.pickle").read_bytes())
-            played |= {(seed, name): fates for seed, fates in results.items()}
+            results = pickle.loads((directory / name / "outcomes.pickle").read_bytes())
+            played |= {(seed, name): outcome for seed, outcome in results.items()}
     return played

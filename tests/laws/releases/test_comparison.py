@@ -1,13 +1,17 @@
 """The comparison tells a regression from luck."""
 
-from laws.releases.comparison import FAILED_BATCH, Fate, find_regressions
+import pytest
+
+from laws.command import make_parser, report_findings
+from laws.jobs.plan import draw_real
+from laws.releases.comparison import FAILED_BATCH, Fate, Finding, Outcome, find_regressions
 from laws.releases.release import find_intention
 
 GOOD, DEAD, TWICE, HIT = Fate(True, 1), Fate(False, 5), Fate(True, 2), Fate(True, 2, FAILED_BATCH)
 
 
 def rounds(fate, *victims):
-    return [{job: fate if job in jobs else GOOD for job in range(10)} for jobs in victims]
+    return [Outcome({job: fate if job in jobs else GOOD for job in range(10)}, {}) for jobs in victims]
 
 
 CLEAN = rounds(GOOD, [], [], [])
@@ -15,12 +19,12 @@ CLEAN = rounds(GOOD, [], [], [])
 
 def test_a_job_that_always_fails_is_reported_even_if_more_jobs_are_saved():
     found = find_regressions(rounds(DEAD, [1, 2], [1, 2], [1, 2]), rounds(DEAD, [7], [7], [7]))
-    assert found == {"failures": "[1, 1, 1] instead of [2, 2, 2], and always for number 7"}
+    assert found == {"failures": ("[1, 1, 1] instead of [2, 2, 2], and always for number 7", -0.1)}
 
 
 def test_a_regression_that_hits_another_job_each_time_is_reported():
     for fate, name in ((DEAD, "failures"), (TWICE, "reruns"), (HIT, "reruns in a failed batch")):
-        assert find_regressions(CLEAN, rounds(fate, [1], [2], [3])) == {name: "[1, 1, 1] instead of [0, 0, 0]"}
+        assert find_regressions(CLEAN, rounds(fate, [1], [2], [3])) == {name: ("[1, 1, 1] instead of [0, 0, 0]", 0.1)}
 
 
 def test_a_difference_that_does_not_repeat_is_not_reported():
@@ -36,6 +40,29 @@ def test_a_job_that_used_to_die_may_need_more_runs_to_succeed():
 
 
 def test_a_difference_is_intended_only_against_releases_before_its_own():
-    assert "batches" in find_intention("reruns in a failed batch", (0, 7, 0))
+    assert "batches" in find_intention("reruns in a failed batch", (0, 7, 0)).reason
     assert not find_intention("reruns in a failed batch", (0, 8, 0))
     assert not find_intention("failures in a failed batch", (0, 7, 0))
+
+
+def costing(*totals):
+    return [Outcome(CLEAN[0].fates, {"processes": total}) for total in totals]
+
+
+def test_a_higher_cost_is_reported_although_all_jobs_fare_as_before():
+    found = find_regressions(costing(2, 2, 3), costing(12, 14, 13))
+    assert found == {"processes": ("[12, 14, 13] instead of [2, 2, 3]", 0.9)}
+
+
+@pytest.mark.parametrize(
+    ("old", "new"), [((2, 2), (4, 4)), ((100, 100), (120, 125)), ((2, 9), (14, 15)), ((2, 2), (2, 50))]
+)
+def test_a_cost_that_timing_explains_is_not_reported(old, new):
+    assert find_regressions(costing(*old), costing(*new)) == {}
+
+
+@pytest.mark.parametrize(("share", "verdict"), [(1, "differs"), (1.01, "FAILED")])
+def test_an_intended_difference_fails_above_its_ceiling(share, verdict):
+    name, version = "reruns in a failed batch", (0, 7, 0)
+    findings = {("all-new", name): Finding("more", share * find_intention(name, version).ceiling)}
+    assert report_findings(draw_real(0), findings, version, make_parser().parse_args([])) == verdict
