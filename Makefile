@@ -210,7 +210,7 @@ docs-options: $(PACKAGE) ## Generate the manual's page of options again, from th
 docs-pictures: $(EXTRAS) ## Take the pictures of the manual again, from a real cluster.
 	@PYTHONPATH=docs $(BIN)/python -P -m pictures
 
-release: $(EXTRAS) ## Build the packages in dist/, and try them in empty environments and on every supported Python.
+release: $(EXTRAS) ## Build the packages in dist/, and try them on every supported Python, and run `make test` on two.
 	@$(INSTALL) --group release
 	rm -rf dist build
 	$(BIN)/python -m build --outdir dist .

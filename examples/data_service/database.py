@@ -65,6 +65,10 @@ class Database:
         self._watch = watch
         self._db = new_database()
 
+    def close(self) -> None:
+        """Free the copy."""
+        self._db.close()
+
     def follow(self) -> None:
         """Apply all changes that the broker has confirmed so far."""
         changes, db = self._watch.catch_up(), self._db

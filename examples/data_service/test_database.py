@@ -1,5 +1,6 @@
 """Copies of the database agree, whatever is written, and whenever they follow."""
 
+from contextlib import ExitStack, closing
 from pathlib import Path
 from random import Random
 
@@ -22,6 +23,12 @@ STATEMENTS = (
 )
 
 
+@pytest.fixture
+def open_database():
+    with ExitStack() as stack:
+        yield lambda watch: stack.enter_context(closing(Database(watch)))
+
+
 def everything(database: Database) -> list[object]:
     return [database.read(f"SELECT rowid, * FROM {table} ORDER BY rowid") for table in ("riders", "rides")]
 
@@ -36,10 +43,10 @@ def write(client: penstock.Client, database: Database, sql: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
-def test_copies_agree(broker: Broker, seed: int) -> None:
+def test_copies_agree(broker: Broker, open_database, seed: int) -> None:
     random, client = Random(seed), broker.connect()
     table = client.create_table("rows")
-    master, copy, refusals = Database(table.watch()), Database(table.watch()), list[str]()
+    master, copy, refusals = open_database(table.watch()), open_database(table.watch()), list[str]()
     for _ in range(300):
         a, b = random.sample("abcdefgh", 2)
         try:
@@ -53,17 +60,17 @@ def test_copies_agree(broker: Broker, seed: int) -> None:
     assert 0 < len(refusals) < 200
     assert all("constraint failed" in each for each in refusals)
     master.follow()
-    newest = Database(table.watch())
+    newest = open_database(table.watch())
     newest.follow()
     assert everything(newest) == everything(master) != [[], []]
 
 
-def test_names_of_all_kinds(broker: Broker, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_names_of_all_kinds(broker: Broker, open_database, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     schema = tmp_path / "schema.sql"
     schema.write_text('CREATE TABLE "ana\'s order/s" (id INTEGER PRIMARY KEY, "Größe" TEXT); CREATE TABLE "order" (id)')
     monkeypatch.setattr("data_service.database.SCHEMA", schema)
     client = broker.connect()
-    database = Database(client.create_table("rows").watch())
+    database = open_database(client.create_table("rows").watch())
     write(client, database, """INSERT INTO "ana's order/s" ("Größe") VALUES ('XL')""")
     write(client, database, 'INSERT INTO "order" VALUES (5)')
     database.follow()
@@ -84,9 +91,11 @@ def test_names_of_all_kinds(broker: Broker, monkeypatch: pytest.MonkeyPatch, tmp
         ("WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT sum(i) FROM n", "takes longer"),
     ],
 )
-def test_strangers_can_only_read(broker: Broker, monkeypatch: pytest.MonkeyPatch, sql: str, says: str) -> None:
+def test_strangers_can_only_read(
+    broker: Broker, open_database, monkeypatch: pytest.MonkeyPatch, sql: str, says: str
+) -> None:
     monkeypatch.setattr("data_service.database.STATEMENT_S", 0.05 if says == "takes longer" else 60)
-    database = Database(broker.connect().create_table("rows").watch())
+    database = open_database(broker.connect().create_table("rows").watch())
     with pytest.raises(Refused, match=says):
         database.read(sql)
     with pytest.raises(Refused, match="may only"):

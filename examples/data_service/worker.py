@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -61,8 +61,9 @@ def run() -> None:
         penstock.connect() as client,
         client.hold(LEASE) as hold,
         client.table(ROWS).watch() as watch,
+        closing(Database(watch)) as database,
     ):
-        database, workers, pid = Database(watch), client.table(WORKERS), f"{os.getpid():08}"
+        workers, pid = client.table(WORKERS), f"{os.getpid():08}"
         database.follow()
         workers.put(pid, READS, lease=hold)
         lock = thread.submit(client.table(LOCKS).lock, "master", lease=LEASE)

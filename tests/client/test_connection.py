@@ -267,6 +267,7 @@ def test_a_closed_connection_refuses_calls(connection: Connection) -> None:
         connection.call("list", {})
 
 
+@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning")
 def test_after_a_fork_the_child_has_to_connect_again(fake: FakeDaemon, connection: Connection) -> None:
     connection.call("ping", {})
     reader, writer = os.pipe()

@@ -84,7 +84,7 @@ def test_times_to_come(written: str, iso: str) -> None:
         ("2030-03-31T02:30", "clocks are changed"),
         ("2030-06-12 18.30", ""),
         ("2030-06-12 8", "write 08:00"),
-        ("2030-06-31 8:00", "day is out of range|day must be"),
+        ("2030-06-31 8:00", "day (is out of|.*must be in) range"),
         ("12.6.2030 18:00", "write 2030-06-12 18:00"),
         ("06/12/2030", ""),
         ("18:00 CET", r"time zone as Z or \+01:00"),

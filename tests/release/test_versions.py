@@ -7,10 +7,12 @@ installed, without uncommitted changes.
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 import subprocess
 import sys
+import tempfile
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -26,6 +28,7 @@ from penstock.cli.local.ports import ReservedPorts
 pytestmark = pytest.mark.slow
 
 SUPPORTED = re.findall(r"Python :: (3\.\d+)$", "\n".join(PYPROJECT["project"]["classifiers"]), re.MULTILINE)
+NOBODY = 65534
 ANNOTATED = """
 from typing import TYPE_CHECKING
 from penstock import task
@@ -125,14 +128,10 @@ def test_the_lowest_versions_of_the_libraries_that_are_allowed(folder: Path) -> 
     use(environment, folder / "place")
 
 
-@pytest.fixture(
-    scope="module", params=["python", *(pytest.param(f"python={each}", marks=pytest.mark.long) for each in SUPPORTED)]
-)
-def other_python(request, tmp_path_factory):
-    """Install Penstock on a Python. Several tests share it, because a single test would come near the time limit."""
+def create_python(folder: Path, wanted: str) -> Path:
+    """Install a Python from conda-forge, and return its interpreter."""
     if not shutil.which("micromamba"):
         pytest.skip("there is no micromamba, which installs from conda-forge")
-    python, folder = request.param, tmp_path_factory.mktemp("python")
     # micromamba keeps its downloads in its root. A root of its own disturbs nobody, and leaves nothing behind.
     create = [
         "micromamba",
@@ -144,8 +143,17 @@ def other_python(request, tmp_path_factory):
         "--prefix",
         folder / "conda",
     ]
-    subprocess.run([*create, "--override-channels", "--channel", "conda-forge", python], check=True)
-    yield folder / "venv" / "bin" / "python", install(folder, folder / "conda" / "bin" / "python")
+    subprocess.run([*create, "--override-channels", "--channel", "conda-forge", wanted], check=True)
+    return folder / "conda" / "bin" / "python"
+
+
+@pytest.fixture(
+    scope="module", params=["python", *(pytest.param(f"python={each}", marks=pytest.mark.long) for each in SUPPORTED)]
+)
+def other_python(request, tmp_path_factory):
+    """Install Penstock on a Python. Several tests share it, because a single test would come near the time limit."""
+    folder = tmp_path_factory.mktemp("python")
+    yield folder / "venv" / "bin" / "python", install(folder, create_python(folder, request.param))
     shutil.rmtree(folder)
 
 
@@ -165,3 +173,19 @@ def test_calls_on_the_newest_python_and_each_supported_one(other_python, folder)
 def test_the_tour_on_the_newest_python_and_each_supported_one(other_python, folder):
     _, environment = other_python
     use(environment, folder / "place")
+
+
+@pytest.mark.long
+@pytest.mark.alone
+@pytest.mark.parametrize("version", [SUPPORTED[0], SUPPORTED[-1]])
+def test_make_test_passes_without_root_on_the_oldest_and_the_newest_python(version):
+    with tempfile.TemporaryDirectory() as name:  # Another user could not reach pytest's own directories.
+        home, account = Path(name), {}
+        python = create_python(home, f"python={version}")
+        subprocess.run(["git", "clone", "--quiet", "--no-hardlinks", ROOT, home / "clone"], check=True)
+        if os.geteuid() == 0:
+            subprocess.run(["chown", "-hR", f"{NOBODY}:{NOBODY}", home], check=True)
+            account = {"user": NOBODY, "group": NOBODY, "extra_groups": []}
+        kept = {key: value for key, value in clean(python.parent).items() if not key.startswith(("PYTEST", "MAKE"))}
+        environment = kept | {"HOME": name, "NO_SKIPS": "1"}
+        subprocess.run(["make", "test", f"PYTHON={python}"], cwd=home / "clone", env=environment, check=True, **account)
