@@ -312,9 +312,9 @@ class BaseConsumer(Generic[M, R]):
             return tracker.find_outputs(clock, (receiver,))
         return tracker.find_outputs(clock, (*dict.fromkeys(delivery.take_of(at)[2] for at in range(first, end)),))
 
-    def _note_return(self, delivery: Delivery, first: int, end: int) -> None:
+    def _note_release(self, delivery: Delivery, first: int, end: int) -> None:
         if (tracker := self._prefetcher.tracker) is not None and tracker.has_sends:
-            tracker.note_return(delivery.take_of(first)[1], {delivery.take_of(at)[2] for at in range(first, end)})
+            tracker.note_release(delivery.take_of(first)[1], {delivery.take_of(at)[2] for at in range(first, end)})
 
     def _find_oldest(self, trail: Trail | None) -> int | None:
         return self._prefetcher.find_oldest(trail)
@@ -375,8 +375,8 @@ class BaseConsumer(Generic[M, R]):
                 if op in ("ack", "complete") and (outputs := self._find_outputs(delivery, first, end)):
                     settlements += self._held.add(run, outputs, results)
                 else:
-                    if op in ("nack", "release"):
-                        self._note_return(delivery, first, end)
+                    if op == "release":
+                        self._note_release(delivery, first, end)
                     settlements += ack_sender.settle(op, run, args, results)
                 if delivery.left == 0 and not delivery.lost_why and not ack_sender.needs(delivery):
                     leases.pop(delivery.lease, None)

@@ -270,7 +270,7 @@ class TrackedBatch:
         self.listeners: list[Callable[[TrackedBatch], None]] = []  # Each is called once, with the next news.
         self.receipts: list[ref[object]] = []
         self.parts: list[Part] = []
-        self.sequels: list[TrackedBatch] = []  # Later batches with outputs of an input that was nacked or released.
+        self.sequels: list[TrackedBatch] = []  # Later batches with outputs of an input that was released.
         self.cursor = 0
         self.number = 0  # The position of the batch among all batches of its lane.
         self.parked_ms = 0  # When the batch entered the backlog.

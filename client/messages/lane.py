@@ -196,12 +196,11 @@ class Lane:
         is_taken = isinstance(error, errors.AlreadyExists)
         if self._is_unlimited and not is_taken:
             self._is_unlimited = None  # The queue may have got a limit.
-        leaves_gap = not (is_hopeless or is_taken) and any(each.sequels for each in group)
         if len(group) > 1 and (is_hopeless or fullness):
             self._size = max(1, size)
             self._put_back(group)
-        elif not (self.is_repeating or leaves_gap or isinstance(error, OUTAGES) or any(map(self._may_be_owed, group))):
-            for tracked in group:
+        elif not (self.is_repeating or isinstance(error, OUTAGES) or any(map(self._may_be_owed, group))):
+            for tracked in group if is_hopeless or is_taken else [*group, *self._take_sequels(group)]:
                 self._give_up(tracked, error)
         elif is_taken and head.is_atomic and count > 1:
             self._handle_taken_id(head, error)
@@ -218,6 +217,17 @@ class Lane:
                 self._size = size
             elif self._flying == 1:  # Otherwise further refusals are on their way.
                 self._pause(error)
+
+    def _take_sequels(self, group: list[TrackedBatch]) -> list[TrackedBatch]:
+        """Remove and return the waiting batches that would leave a gap in the outputs of a released input."""
+        wanted, sequels = {each for tracked in group for each in tracked.sequels}, dict[TrackedBatch, None]()
+        for tracked in self._waiting if wanted else ():
+            if tracked in wanted and not self._may_be_owed(tracked):
+                sequels[tracked] = None
+                wanted.update(tracked.sequels)
+        if sequels:
+            self._waiting = deque(each for each in self._waiting if each not in sequels)
+        return [*sequels]
 
     def _handle_taken_id(self, tracked: TrackedBatch, error: PenstockError) -> None:
         """Split a batch whose ack would otherwise drop the messages with new ids. Wait briefly for such an ack."""
@@ -285,16 +295,13 @@ class Lane:
             self._missing_ms = now_ms
         # A blocked `send` would keep the program from stopping.
         is_over = isinstance(error, OUTAGES) or (self._backlog.is_heavy and self._inputs.is_stopping)
-        oldest, final, kept = self._inputs.find_oldest(), dict[TrackedBatch, bool](), dict[TrackedBatch, None]()
-        for tracked in reversed(self._waiting):
+        oldest, final = self._inputs.find_oldest(), dict[TrackedBatch, bool]()
+        for tracked in self._waiting:
             is_late = self._missing_ms is not None and now_ms - max(self._missing_ms, tracked.parked_ms) >= MISSING_MS
-            is_needed = self._may_be_owed(tracked, oldest) or any(each in kept for each in tracked.sequels)
-            if is_late or is_over or tracked.is_asked or not is_needed:
+            if is_late or is_over or tracked.is_asked or not self._may_be_owed(tracked, oldest):
                 final[tracked] = is_late
-            else:
-                kept[tracked] = None
-        self._waiting = deque(reversed(kept))
+        self._waiting = deque(each for each in self._waiting if each not in final)
         if lost := sum(each.left for each in final if each.is_bypassed):
             log.error(LOST, lost, self.queue)
-        for tracked, is_late in reversed(final.items()):
+        for tracked, is_late in final.items():
             self._give_up(tracked, error, blames_input=is_late)

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextvars import ContextVar
+from itertools import takewhile
 from typing import Final, Protocol
 from weakref import WeakKeyDictionary, WeakSet, WeakValueDictionary, ref
 
@@ -179,17 +180,16 @@ class SendTracker:
                 outputs.origin = origin
         return outputs
 
-    def note_return(self, since: int, receivers: set[Trail]) -> None:
-        """Link the unanswered outputs of a nacked or released message, so that a refusal leaves no gap among them."""
+    def note_release(self, since: int, receivers: set[Trail]) -> None:
+        """Link the unanswered outputs of a released message, so that a refusal leaves no gap among them."""
         for trail in {self.find_trail(), *receivers}:
+            shares = takewhile(lambda share: share.clocks[-1] > since, reversed(trail.shares.values()))
             later: dict[Carrier, TrackedBatch] = {}
-            for share in reversed(trail.shares.values()):
-                if share.clocks[-1] < since:
-                    break
-                if not (tracked := share.tracked).batch.done:
-                    if tracked.lane in later and later[tracked.lane] not in tracked.sequels:
-                        tracked.sequels.append(later[tracked.lane])
-                    later[tracked.lane] = tracked
+            for tracked in [share.tracked for share in shares if not share.tracked.batch.done]:
+                if (sequel := later.get(tracked.lane)) is not None and sequel not in tracked.sequels:
+                    tracked.sequels.append(sequel)
+                    sequel.hasten(is_final=False)  # The outputs of the next input must not join this batch.
+                later[tracked.lane] = tracked
 
     def note_raised(self, owner: BatchOwner, error: PenstockError, batches: Sequence[Batch], is_closing: bool) -> None:
         """Note that `flush` or `close` gives the caller an error for these batches.

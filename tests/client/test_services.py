@@ -164,42 +164,22 @@ def test_a_send_after_the_ack_is_dropped_and_logged(client, service, queue, prep
         wait_until(lambda: counts(client, queue) == (30, 0) and f"{out!r} were refused: " in caplog.text, "the log")
 
 
-@pytest.mark.parametrize("way", ["release", "nack"])
-def test_a_refusal_leaves_no_gap_in_the_outputs_of_a_returned_input(client, service, queue, prepare, way):
-    producer = service.producer(out := prepare(1, max_messages=3))
+@pytest.mark.parametrize("send", [lambda it: it.send_many([b"4"]), lambda it: it.send(b"4")], ids=["batch", "single"])
+@pytest.mark.parametrize(("way", "stored"), [("release", [0, 1, 5]), ("nack", [0, 1, 4, 5]), ("ack", [0, 1, 4, 5])])
+def test_a_refusal_drops_the_later_outputs_only_of_a_released_input(client, service, queue, prepare, way, stored, send):
+    producer = service.producer(out := prepare(1, max_messages=4))
     message = service.consumer(queue).receive()
-    with service._connection.lock:  # No reply is read until the input has been returned.
-        receipts = [producer.send_many(bodies) for bodies in ([b"0", b"1"], [b"2", b"3"], [b"4"])]
-        getattr(message, way)()
-    wait_until(lambda: receipts[-1]._batch.done, "the last reply")
-    assert drain(client, out, client.describe(out).ready) == [0, 1]
-
-
-def test_outputs_of_a_returned_input_are_repeated_if_their_rest_shares_a_batch(client, service, queue, prepare):
-    producer = service.producer(out := prepare(2, max_messages=3), batch_max=2)
-    consumer = service.consumer(queue, prefetch=10)
-    client.producer(out).send_many([b"-2", b"-1"]).wait()
-    first = consumer.receive()
-    wait_until(lambda: sum(each.left for each in consumer._prefetcher.open.values()) == 2, "the second input")
-    with service._connection.lock:
+    with service._connection.lock:  # No reply is read until everything has been sent.
+        if way == "ack":
+            message.ack()
         producer.send_many([b"0", b"1"])
-        producer.send(b"2")
-        first.nack(delay="1h")
-        second = consumer.receive(timeout=0)
-        producer.send(b"3")
-        second.ack()
-    wait_until(lambda: producer._lane.is_repeating, "the refusal")
-    assert drain(client, out, 6) == [-2, -1, 0, 1, 2, 3]
-
-
-def test_a_refusal_after_the_ack_does_not_drop_a_later_batch_that_fits(client, service, queue, prepare):
-    producer = service.producer(out := prepare(1, max_messages=3))
-    message = service.consumer(queue).receive()
-    with service._connection.lock:
-        message.ack()
-        receipts = [producer.send_many(bodies) for bodies in ([b"0", b"1"], [b"2", b"3"], [b"4"])]
-    receipts[-1].wait()
-    assert drain(client, out, 3) == [0, 1, 4]
+        producer.send_many([b"2", b"3", b"3"])
+        send(producer)
+        if way != "ack":
+            getattr(message, way)(delay="1h")
+        last = producer.send(b"5")
+    last.wait()
+    assert drain(client, out, client.describe(out).ready) == stored
 
 
 def test_only_a_refusal_that_nobody_looks_at_is_logged(service, caplog):
