@@ -187,7 +187,7 @@ def result(
             if wait:
                 options.outlast_elections(client)
                 jobs.wait(timeout=wait)
-            note_mixed_code(jobs, options)
+            note_mixed_code(jobs, options, is_table=True)
             return save_csv(jobs, csv) if csv is not None else save_parquet(jobs, str(parquet))
         note_retries(jobs, options)
         try:

@@ -99,9 +99,9 @@ def note_retries(jobs: JobArray, options: Options) -> None:
         note_retried(len(retries))
 
 
-def note_mixed_code(jobs: JobArray, options: Options) -> None:
+def note_mixed_code(jobs: JobArray, options: Options, is_table: bool = False) -> None:
     """Warn if different versions of the code ran these jobs. With --json, the warning is a JSON object."""
-    if warning := jobs._run(jobs._mixed_code()):
+    if warning := jobs._run(jobs._mixed_code(is_table)):
         output.warn(warning, options.json)
 
 

@@ -71,8 +71,11 @@ def job_parts(queue: str, span: Span, size: int) -> Steps[list[Part]]:
     return found
 
 
-def mixed_code(queue: str, spans: Sequence[Span]) -> Steps[str]:
-    """Return a warning if more than one version of the code has computed these jobs, and "" otherwise."""
+def mixed_code(queue: str, spans: Sequence[Span], is_table: bool) -> Steps[str]:
+    """Return a warning if more than one version of the code has computed these jobs, and "" otherwise.
+
+    `is_table` says that the user is getting a table of the results, which shows the versions.
+    """
     codes: Counter[str] = Counter()
     for first, count in spans if sum(count for _, count in spans) > 1 else ():
         end = first + count
@@ -87,9 +90,10 @@ def mixed_code(queue: str, spans: Sequence[Span]) -> Steps[str]:
         return ""
     shares = ", ".join(f"{count:,} by {code}" for code, count in codes.most_common(CODES_SHOWN))
     id = array_id(queue, spans)
+    source = "the column job.code" if is_table else f"`penstock job result {id} --csv FILE`"
     return (
         f"the jobs of {id} were computed by {len(codes)} versions of the code ({shares}): "
-        f"`penstock job result {id} --csv FILE` shows the version of each job"
+        f"{source} shows the version of each job"
     )
 
 

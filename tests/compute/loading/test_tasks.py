@@ -100,6 +100,7 @@ def test_a_pool_runs_one_version_whatever_happens_and_an_array_of_two_versions_i
     assert "2 versions of the code" in desk.penstock("job", "wait", both.id).stderr
     table = desk.penstock("job", "result", both.id, "--csv", "-")
     assert "2 versions of the code" in table.stderr
+    assert "the column job.code shows the version" in table.stderr
     assert [row["job.code"] for row in csv.DictReader(table.stdout.splitlines())] == codes
 
 
