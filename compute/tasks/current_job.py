@@ -240,7 +240,7 @@ class CurrentJob:
             name: A name that is unique within the job, even in a loop, such as `f"mail {person}"`. Steps are matched by
                 name, so you can add steps to a task while its jobs are waiting.
             function: The function to call. For a coroutine function, write `await job.step(...)` in an `async def`
-                task. If the job fails, its unfinished steps are cancelled.
+                task. If the job fails, its running steps get 5 seconds, and are then cancelled.
             *args: The positional arguments of the function.
             **kwargs: The keyword arguments of the function.
 
@@ -609,16 +609,16 @@ async def cancellable(awaitable: Awaitable[Any]) -> Any:
 
 
 async def end_steps_on_failure(awaitable: Awaitable[Any]) -> Any:
-    """Await a task's coroutine. If it fails, cancel the steps that it has left running."""
+    """Await a task's coroutine. If it fails, end the steps that it has left running."""
     from asyncio import CancelledError
 
     try:
         return await awaitable
-    except (Exception, CancelledError):
+    except (Exception, CancelledError) as error:
         if (running := _running.get()) is not None and running.steps:
-            from .leftovers import cancel_steps
+            from .leftovers import end_steps
 
-            await cancel_steps(running.steps)
+            await end_steps(running.steps, may_finish=not isinstance(error, CancelledError))
         raise
 
 

@@ -5,14 +5,18 @@ from __future__ import annotations
 import asyncio
 import inspect
 import sys
-from collections.abc import Coroutine, Iterable
+from collections.abc import Collection, Coroutine
 from contextvars import copy_context
 from typing import Any, Final, TypeVar
 
+FINISH_S: Final = 5  # The time for which a failed job waits for its running steps.
 CLEANUP_S: Final = 1  # The time that the `finally` blocks of cancelled steps get.
 LEFT: Final = (
     "penstock: a job has left the coroutine {} unfinished, which goes on only while later jobs run; unless it serves a "
     "shared connection, await it, or start it in an asyncio.TaskGroup\n"
+)
+CUT: Final = (
+    "penstock: the job has failed, and has cancelled {} of its steps that were still running after {} seconds\n"
 )
 
 T = TypeVar("T")
@@ -20,10 +24,17 @@ T = TypeVar("T")
 _warned: set[str] = set()
 
 
-async def cancel_steps(steps: Iterable[asyncio.Task[Any]]) -> None:
-    """Cancel the unfinished steps of a failed job, because its next attempt repeats them."""
-    if cancelled := [each for each in steps if each.cancel()]:
-        await asyncio.wait(cancelled, timeout=CLEANUP_S)
+async def end_steps(steps: Collection[asyncio.Task[Any]], may_finish: bool) -> None:
+    """End the running steps of a failed job, because its next attempt would repeat them.
+
+    A step that is cut in two may leave its work half done, and is not saved. So a short step may finish first.
+    """
+    try:
+        if may_finish and (late := (await asyncio.wait(steps, timeout=FINISH_S))[1]):
+            sys.stderr.write(CUT.format(len(late), FINISH_S))
+    finally:
+        if cancelled := [each for each in steps if each.cancel()]:
+            await asyncio.wait(cancelled, timeout=CLEANUP_S)
 
 
 def run_job(runner: asyncio.Runner, job: Coroutine[Any, Any, T]) -> T:

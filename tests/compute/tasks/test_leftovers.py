@@ -6,10 +6,12 @@ import pytest
 
 import penstock
 from penstock.compute.tasks import leftovers
+from penstock.testing import Ran
 
 
 @pytest.mark.parametrize("in_loop", [False, True])
-def test_a_failed_job_cancels_its_unfinished_steps(broker, capsys, in_loop):
+def test_a_failed_job_cancels_its_unfinished_steps(broker, capsys, in_loop, monkeypatch):
+    monkeypatch.setattr(leftovers, "FINISH_S", 0.01)
     events = []
 
     async def mail(started, attempt):
@@ -35,7 +37,32 @@ def test_a_failed_job_cancels_its_unfinished_steps(broker, capsys, in_loop):
     else:
         broker.run_tasks("orders", order, until_empty=True)
     assert events == ["end 1", "sent", "end 2"]
-    assert "unfinished" not in capsys.readouterr().err
+    printed = capsys.readouterr().err
+    assert "unfinished" not in printed
+    assert "has cancelled 1 of its steps" in printed
+
+
+def test_a_short_step_finishes_and_is_saved_although_its_job_has_failed(broker):
+    events = []
+
+    async def transfer(has_failed):
+        events.append("debit")
+        await has_failed.wait()
+        await asyncio.sleep(0.01)
+        events.append("credit")
+
+    async def notify(has_failed, failures):
+        has_failed.set()
+        return 1 / failures
+
+    @penstock.task(queue="orders")
+    async def order():
+        job, event = penstock.current_job(), asyncio.Event()
+        await asyncio.gather(job.step("transfer", transfer, event), job.step("notify", notify, event, job.failures))
+
+    order.enqueue()
+    assert broker.run_tasks("orders", order, until_empty=True) == Ran(done=1, failed=1)
+    assert events == ["debit", "credit"]
 
 
 def test_another_leftover_is_named_once_and_goes_on(broker, capsys, monkeypatch):
