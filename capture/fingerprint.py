@@ -263,7 +263,7 @@ class _CodeWalker(Digester):
             self._queried.append(namespace)
         self._names |= names
         if not is_generated(code):
-            self.written |= names
+            self.written |= names if "type" in used else names - {"type"}  # A field of that name builds no object.
         self._imported |= imports_of(code)
         for name in (*used, *sorted(names_in_strings(code))):
             self._visit(namespace, name)

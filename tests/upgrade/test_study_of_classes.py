@@ -25,6 +25,7 @@ class Point:
 
 @dataclass
 class Options:
+    type: str = "plain"
     tags: list = field(default_factory=list)
 
 @dataclass
@@ -78,6 +79,7 @@ def save_file(_):
 CALLS = {
     "dataclass": (lambda v: dataclasses.replace(v, x=Point().y), Point()),
     "factory in an argument": (lambda v: len(v.tags), Options()),
+    "field named type": (lambda v: v.type, Options()),
     "slots": (lambda v: Particle(v.mass + 1), Particle()),
     "frozen slots": (lambda v: Cell(v), 2),
     "enum": (lambda v: (v, Method.USUAL), Method.EULER),
