@@ -272,6 +272,9 @@ class Broker:
         `around_worker` once for each call of this method. Time limits do not apply, and cancelled jobs are not killed.
         In an async test with async tasks, use `arun_tasks`.
 
+        A batch task gets up to 1,000 jobs in its first call, whereas a pool starts with small calls and goes back to
+        them after a failure. So set `batch=N` if the task fails above some size, or its jobs may die here.
+
         Args:
             queue: The name of the queue.
             tasks: A module, the name of a module, a task, or several tasks.

@@ -19,10 +19,12 @@ import click
 import penstock
 import penstock.testing
 from penstock.cli.main import COMMANDS, cli
-from penstock.client.types.message_options import JobOptions
+from penstock.client.types.message_options import ArrayOptions, JobOptions
 from penstock.client.types.queues import QueueOptions
 
 OPTIONS_PAGE: Final = Path(__file__).parents[1] / "reference" / "options.md"
+RETRY_DELAYS: Final = "retry_delay", "retry_backoff", "retry_delay_max", "retry_jitter"
+OF_TASKS: Final = "priority", "time_limit", "max_failures", *RETRY_DELAYS, "cores", "gpus", "memory"
 HELP_WIDTH: Final = 88
 FIRST: Final = ("task", "Task", "connect", "Client", "Job", "JobArray", "Table", "Broker")  # these open their pages
 
@@ -111,22 +113,33 @@ def _help(command: click.Command, name: str) -> str:
     return f"```text\n{text.partition('Common options:')[0].rstrip()}\n```\n\n"
 
 
+def read_options(documented: object) -> dict[str, str]:
+    """Return the arguments or attributes that a docstring describes."""
+    entries = re.split(r"^(?:Args|Attributes):\n", inspect.getdoc(documented) or "", flags=re.M)[1]
+    found = re.findall(r"^    (\w+): (.*(?:\n {8}.*)*)", entries.partition("\n\n")[0], re.M)
+    return {name: " ".join(text.split()) for name, text in found if name != "function"}
+
+
 def options_page() -> str:
-    """Return the page of options, whose tables come from the docstrings."""
+    """Return the page of options, whose tables come from the docstrings. Shared options are explained once."""
+    tasks, jobs, queues, arrays = map(read_options, (penstock.task, JobOptions, QueueOptions, ArrayOptions))
+    jobs |= {name: arrays[name] for name in ("once", "labels")}
+    as_queues = dict.fromkeys(RETRY_DELAYS, "As for [a queue](#queues), whose value is the default.")
+    as_tasks = dict.fromkeys(OF_TASKS, "As for [a task](#tasks).")
     sections = (
-        ("Tasks", "Pass these options to `@penstock.task(...)`.", penstock.task),
-        ("Jobs", "Pass these options to `task.options(...)` or `client.submit(...)`.", JobOptions),
-        ("Queues", "Pass these options to `client.create_queue(...)` or `client.configure(...)`.", QueueOptions),
-        ("Clients", "Pass these options to `penstock.connect(...)`.", penstock.connect),
+        ("Tasks", "Pass these options to `@penstock.task(...)`.", tasks | as_queues),
+        ("Jobs", "Pass these options to `task.options(...)` or `client.submit(...)`.", jobs | as_tasks),
+        ("Queues", "Pass these options to `client.create_queue(...)` or `client.configure(...)`.", queues),
+        ("Clients", "Pass these options to `penstock.connect(...)`.", read_options(penstock.connect)),
     )
     page = (
         "# Options of tasks, jobs, queues and clients\n\n`make docs-options` generates this page from the docstrings.\n"
     )
-    for title, introduction, documented in sections:
-        entries = re.split(r"^(?:Args|Attributes):\n", inspect.getdoc(documented) or "", flags=re.M)[1]
+    for title, introduction, options in sections:
         page += f"\n## {title}\n\n{introduction}\n\n| option | meaning |\n|---|---|\n"
-        for name, text in re.findall(r"^    (\w+): (.*(?:\n {8}.*)*)", entries.partition("\n\n")[0], re.M):
-            page += "" if name == "function" else f"| `{name}` | {' '.join(text.split())} |\n"
+        for text in dict.fromkeys(options.values()):
+            names = ", ".join(f"`{name}`" for name in options if options[name] == text)
+            page += f"| {names} | {text} |\n"
     return page
 
 

@@ -18,7 +18,6 @@ from penstock.common.text.endpoints import read_all
 from penstock.common.text.moments import next_moment, past_moment
 from penstock.common.text.ssh_addresses import to_reach
 from penstock.common.units import (
-    UNIT_BYTES,
     UNIT_MS,
     UNIT_WORDS,
     duration_ms,
@@ -111,13 +110,11 @@ def test_an_unclear_value_is_refused_with_the_reason(heading: str, read: Callabl
 
 
 def test_the_units() -> None:
-    assert rows("Durations", "Unit") == [
-        (f"`{unit}`", ", ".join(f"`{word}`, `{word}s`" for word in UNIT_WORDS[unit])) for unit in UNIT_MS
-    ]
-    by_size: dict[int, list[str]] = {}
-    for unit, size in UNIT_BYTES.items():
-        by_size.setdefault(size, []).append(f"`{unit}`")
-    assert rows("Sizes", "Unit") == [(", ".join(units), f"{size:,}") for size, units in sorted(by_size.items())]
+    assert re.findall(r"`(\w+)`", re.search("The units are .*", PAGE)[0]) == [*UNIT_MS]
+    for unit, words in UNIT_WORDS.items():
+        assert {duration_ms(f"1 {word}{ending}") for word in words for ending in ("", "s")} == {UNIT_MS[unit]}
+    for power, letter in enumerate("KMGT", 1):
+        assert [size_bytes(f"1{letter}{ending}") for ending in ("B", "iB", "")] == [1000**power, *[1024**power] * 2]
 
 
 # -- the options of commands -------------------------------------------------------------------------------------------

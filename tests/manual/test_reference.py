@@ -62,7 +62,8 @@ def test_every_command_is_in_the_reference(reference):
 def test_the_page_of_options_is_complete_and_up_to_date(reference):
     page = reference["OPTIONS_PAGE"].read_text()
     assert page == reference["options_page"](), "run `make docs-options`"
-    tasks, jobs, queues, clients = (set(re.findall(r"^\| `(\w+)`", part, re.M)) for part in page.split("\n## ")[1:])
+    columns = ("".join(re.findall(r"^\| (`.*?) \|", part, re.M)) for part in page.split("\n## ")[1:])
+    tasks, jobs, queues, clients = (set(re.findall(r"\w+", column)) for column in columns)
     assert tasks == inspect.signature(penstock.task).parameters.keys() - {"function", "unknown"}
-    assert (jobs, queues) == (JobOptions.__annotations__.keys(), QueueOptions.__annotations__.keys())
+    assert (jobs, queues) == ({*JobOptions.__annotations__, "once", "labels"}, QueueOptions.__annotations__.keys())
     assert clients == inspect.signature(penstock.connect).parameters.keys()
