@@ -124,6 +124,7 @@ def options_page() -> str:
     """Return the page of options, whose tables come from the docstrings. Shared options are explained once."""
     tasks, jobs, queues, arrays = map(read_options, (penstock.task, JobOptions, QueueOptions, ArrayOptions))
     jobs |= {name: arrays[name] for name in ("once", "labels")}
+    tasks["reuse"] = '`True`, or the greatest age of a result, such as `"30d"`, to [reuse results](reuse.md).'
     as_queues = dict.fromkeys(RETRY_DELAYS, "As for [a queue](#queues), whose value is the default.")
     as_tasks = dict.fromkeys(OF_TASKS, "As for [a task](#tasks).")
     sections = (
