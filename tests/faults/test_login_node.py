@@ -1,5 +1,5 @@
 """Goal: work for a broker that only ssh reaches is done once, whatever becomes of the connections. Method: the real
-`sshd` and `ssh`, on two machines with networks of their own; docs/recipes/ssh.md has the commands."""
+`sshd` and `ssh`, on two machines with networks of their own; docs/operating/ssh.md has the commands."""
 
 from __future__ import annotations
 
@@ -100,7 +100,7 @@ def login_node(short: Path) -> Iterator[LoginNode]:
 def test_jobs_from_home_run_once_though_the_connection_breaks(login_node: LoginNode) -> None:
     ran: Counter[int] = Counter()
     broken: list[int] = []
-    serve, export, *at_home = commands("recipes/ssh.md")
+    serve, export, *at_home = commands("operating/ssh.md")
     with contextlib.ExitStack() as stack:
         stack.enter_context(login_node.machine.running(f"-C {login_node.waves} {serve}"))
         socket = login_node.waves / "penstock-data" / "socket"

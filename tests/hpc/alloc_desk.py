@@ -15,7 +15,7 @@ from penstock.alloc.allocation import Allocation
 from penstock.alloc.records import Records
 from penstock.client import connect
 
-PAGE = "recipes/team-broker.md"
+PAGE = "operating/team-broker.md"
 TASKS = """
 import time
 from pathlib import Path

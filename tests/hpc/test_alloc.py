@@ -1,4 +1,4 @@
-"""Allocators in a real Slurm: the section of docs/recipes/team-broker.md about them, agents that die, and allocations
+"""Allocators in a real Slurm: the section of docs/operating/team-broker.md about them, agents that die, and allocations
 that fail."""
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Pools in a real Slurm: those of docs/recipes/team-broker.md, and what becomes of their jobs if an allocation, the
+"""Pools in a real Slurm: those of docs/operating/team-broker.md, and what becomes of their jobs if an allocation, the
 broker or the network of a node ends."""
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The Django project of docs/recipes/django.md."""
+"""The Django project of docs/integrations/django.md."""
 
 import shlex
 import subprocess
@@ -19,10 +19,10 @@ def project(tmp_path):
     with restartable_daemon() as daemon:
         desk = Desk(tmp_path, daemon)
         desk.environment["PYTHONUNBUFFERED"] = "1"
-        start_project, start_app = (shlex.split(command)[1:] for command in commands("recipes/django.md")[:2])
+        start_project, start_app = (shlex.split(command)[1:] for command in commands("integrations/django.md")[:2])
         desk.run(sys.executable, "-m", "django", *start_project)
         desk.run(sys.executable, *start_app)
-        write_files("recipes/django.md", tmp_path)
+        write_files("integrations/django.md", tmp_path)
         yield desk
         desk.close()
 

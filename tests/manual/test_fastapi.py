@@ -1,4 +1,4 @@
-"""The application of docs/recipes/fastapi.md passes the test that the page shows."""
+"""The application of docs/integrations/fastapi.md passes the test that the page shows."""
 
 import sys
 
@@ -9,5 +9,5 @@ pytestmark = pytest.mark.slow
 
 
 def test_the_page_about_fastapi(desk):
-    write_files("recipes/fastapi.md", desk.directory)
+    write_files("integrations/fastapi.md", desk.directory)
     assert "1 passed" in desk.run(sys.executable, "-m", "pytest", "-q", "-p", "no:xdist", PYTEST_ADDOPTS="").stdout

@@ -1,4 +1,4 @@
-"""Tests that `test_django.py` copies into the project of docs/recipes/django.md. Django's own runner runs them."""
+"""Tests that `test_django.py` copies into the project of docs/integrations/django.md. Django's own runner runs them."""
 
 import asyncio
 from datetime import timedelta

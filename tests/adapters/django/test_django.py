@@ -1,4 +1,4 @@
-"""The project of docs/recipes/django.md: its tests, its pool, and a drill with PostgreSQL and gunicorn."""
+"""The project of docs/integrations/django.md: its tests, its pool, and a drill with PostgreSQL and gunicorn."""
 
 from __future__ import annotations
 
@@ -39,11 +39,11 @@ def test_the_tests_of_the_page_and_of_the_adapter_pass(project):
 def test_the_pool_runs_the_mail_and_the_nightly_job_of_the_page_and_reloads(project):
     assert "manage.py migrate" in project.run(*MANAGE, "penstock_pool", code=1).stderr
     project.run(*MANAGE, "migrate")
-    (session,) = [block.text for block in blocks("recipes/django.md") if block.language == "pycon"]
+    (session,) = [block.text for block in blocks("integrations/django.md") if block.language == "pycon"]
     (project.directory / "session.txt").write_text(session)
     check = "import doctest; print(doctest.testfile('session.txt', module_relative=False))"
     assert "failed=0, attempted=5" in project.run(*MANAGE, "shell", "-c", check).stdout
-    *_, pool, schedule = commands("recipes/django.md")
+    *_, pool, schedule = commands("integrations/django.md")
     assert pool.endswith("penstock_pool --ranks 4")
     log = start_pool(project, "--ranks", "1", "--reload")
     project.run(*MANAGE, "shell", "-c", "from shop.accounts import sign_up; sign_up('ana', 'ana@example.org')")

@@ -313,5 +313,5 @@ WITH_ASYNCPG = """
 
 
 def test_the_fastapi_page_enqueues_after_the_commit_and_a_test_shares_its_engine(desk, new_database):
-    write_files("recipes/fastapi.md", desk.directory)
+    write_files("integrations/fastapi.md", desk.directory)
     desk.python(WITH_ASYNCPG, DATABASE="postgresql+asyncpg://{USER}@/{NAME}?host={HOST}".format(**new_database()))

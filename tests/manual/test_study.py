@@ -1,4 +1,4 @@
-"""The study of docs/recipes/study.md computes the right prices, and its table keeps them."""
+"""The study of docs/executors/study.md computes the right prices, and its table keeps them."""
 
 import csv
 from importlib import import_module
@@ -23,7 +23,7 @@ def black_scholes(row):
 
 def test_the_study_gives_its_table(tmp_path):
     with Reader(tmp_path) as reader:
-        reader.follow("recipes/study.md")
+        reader.follow("executors/study.md")
     rows = [*csv.DictReader((tmp_path / "project/prices.csv").read_text(encoding="utf-8-sig").splitlines())]
     failed = rows.pop(4)
     assert [*failed][-5:] == ["sigma", "strike", "paths", "result.price", "result.error"]
