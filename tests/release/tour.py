@@ -27,6 +27,7 @@ PAGE = "../README.md"
 README = (ROOT / "README.md").read_text()
 *INSTALL, SERVE = next(block.text for block in blocks(PAGE) if block.language == "sh").splitlines()
 (ACTIVATE,) = re.findall(r"`(\. .*?)`", README)
+TOP, WEB, UP, JOB_RUN = re.findall(r"`(penstock .*?)`", README)
 OURS = ("PENSTOCK", "PYTHON", "VIRTUAL_ENV", "CONDA")
 
 
@@ -49,7 +50,6 @@ def run(command: str, environment: Mapping[str, str], place: Path) -> str:
 def play(environment: Mapping[str, str], place: Path) -> None:
     write_files(PAGE, place)
     messages, jobs, executor = (each for it in blocks(PAGE) if it.language == "console" for each in transcript(it))
-    top, web, up = re.findall(r"`(penstock .*?)`", README)
 
     def follow(line, shown):
         assert missing_line(shown, printed := run(f"{line} 2>&1", environment, place)) is None, printed
@@ -69,8 +69,9 @@ def play(environment: Mapping[str, str], place: Path) -> None:
         environment = {**environment, "PENSTOCK_ENDPOINT": endpoint, "TERM": "xterm"}
         with running(f"{SERVE} --listen {endpoint}", " started "):
             follow(*messages)
-            with running(top, "work"), running(f"{web} --listen {ports.endpoint().removeprefix('tcp://')}", "http://"):
+            with running(TOP, "work"), running(f"{WEB} --listen {ports.endpoint().removeprefix('tcp://')}", "http://"):
                 pass
-        with running(f"{up} --listen {endpoint}", "Ctrl-C stops"):
+        with running(f"{UP} --listen {endpoint}", "Ctrl-C stops"):
             follow(*jobs)
         follow(*executor)
+        assert run(f"{JOB_RUN} --local -- echo {{}} ::: hello", environment, place) == "hello\n"
