@@ -41,18 +41,18 @@ def test_each_pairing_of_releases_plays_with_its_own_broker(arguments, tmp_path)
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    ("arguments", "finding"),
+    ("arguments", "findings"),
     [
-        (f"{JOBS} --bug laws.jobs.bugs:BOUNDED", "reruns"),
-        (f"{SERVICES} receive=loop --bug laws.services.bugs:INNOCENT", "failures"),
+        (f"{JOBS} --bug laws.jobs.bugs:BOUNDED", ["reruns", "calls"]),
+        (f"{SERVICES} receive=loop --bug laws.services.bugs:INNOCENT", ["failures"]),
     ],
     ids=["jobs", "services"],
 )
-def test_a_planted_bug_does_worse_than_the_last_release(arguments, finding, tmp_path):
+def test_a_planted_bug_does_worse_than_the_last_release(arguments, findings, tmp_path):
     unpack_release(tmp_path, LAST)
     done = compare(arguments)
     assert done.returncode == 1
-    assert re.findall(r"^    (\S+), (.*?):", done.stdout, re.MULTILINE) == [("all-new", finding)]
+    assert re.findall(r"^    (\S+), (.*?):", done.stdout, re.MULTILINE) == [("all-new", it) for it in findings]
     assert re.search(f"repeat: .* --against {RELEASES[LAST]}", done.stdout)
 
 
