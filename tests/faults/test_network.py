@@ -211,6 +211,7 @@ def test_a_slow_client_sends_and_receives(links, stack, variables):
 
 
 @pytest.mark.long
+@pytest.mark.alone  # It sends the largest messages too, and also expects no election.
 def test_a_message_that_cannot_cross_fails_clearly_and_harms_nobody(links, stack):
     lab = Lab(links, stack)
     lab.join()
