@@ -7,15 +7,15 @@ incompletely, so those classes get a mark, and their wrong results are not reuse
 
 from __future__ import annotations
 
-import inspect
 import os
-import sys
 from collections.abc import Iterator, Set
 from enum import Enum, Flag
 from types import CodeType, FunctionType
 from typing import Any, Final
 
-_READS_HINTS: Final = frozenset({"get_type_hints", "get_annotations", "__annotations__", "TypeAdapter"})
+from .code.hints import EVALUATORS, read_annotations
+
+_READS_HINTS: Final = EVALUATORS | {"__annotations__"}
 _READS_DOCSTRINGS: Final = frozenset({"__doc__", "getdoc", "json_schema", "model_json_schema"})
 _READS_ATTRIBUTES: Final = frozenset({"vars", "__dict__"})
 _DECORATORS: Final = (
@@ -58,12 +58,7 @@ def has_factory(cls: type) -> bool:
 def _list_descriptions(cls: Any, names: Set[str]) -> Iterator[object]:
     has_fields = hasattr(cls, "__dataclass_fields__") or "__pydantic_fields__" in vars(cls)
     if names & _READS_HINTS and not has_fields:  # Fields already count with their annotations.
-        if sys.version_info >= (3, 14):
-            from annotationlib import Format
-
-            yield from inspect.get_annotations(cls, format=Format.FORWARDREF).items()
-        else:
-            yield from inspect.get_annotations(cls).items()
+        yield from read_annotations(cls).items()
     is_signature = str(cls.__doc__).startswith(f"{cls.__name__}(")  # A generated docstring may contain addresses.
     if names & _READS_DOCSTRINGS and cls.__doc__ and not is_signature:
         yield cls.__doc__

@@ -25,6 +25,7 @@ from typing import Any, Final, NamedTuple
 from ..common.moved import stored_name
 from .code import modules
 from .code.constants import ATOMS, LOOK_UPS, names_in_strings, referenced
+from .code.hints import EVALUATORS, find_hinted_globals, read_annotations
 from .code.modules import Source, Sources, attributes_of, codes_in, script
 from .code.surroundings import imports_of
 from .declarations import drop_random_hash, has_factory, is_generated, list_declarations
@@ -168,6 +169,7 @@ class _CodeWalker(Digester):
         self.written = {*(callee or ())}  # These are the `_names` that are not from generated methods, and `callee`.
         self._had_copies = callee is not None or scope.is_stateless  # See `list_declarations`.
         self._classes: list[type] = []  # the classes of the script that were reached
+        self._functions: list[FunctionType] = []  # the functions of the script that were reached
         self._scope, self.sends_definitions = scope, not scope.task_module
         self._package = _name_of(sys.modules.get(scope.task_module)).partition(".")[0] if scope.task_module else ""
         self._parts: Parts = {}
@@ -246,6 +248,8 @@ class _CodeWalker(Digester):
         if not self._scope.is_versioned and self._reach(namespace):
             name = self._label(namespace)
             self._follow(code, namespace)
+            if self.sends_definitions and function.__module__ == "__main__" and not is_generated(code):
+                self._functions.append(function)
         return hashed(name, [values, _digest_of_bytecode(drop_random_hash(code))])
 
     def _follow(self, code: CodeType, namespace: dict[str, Any]) -> None:
@@ -290,12 +294,20 @@ class _CodeWalker(Digester):
         return bool(self._waiting)
 
     def _add_declarations(self) -> bool:
-        """Add the declarations of the script's classes, and return whether they have led to further globals."""
-        while self._classes:
-            cls = self._classes.pop(0)
-            with doubting(label := f"the declaration of {cls.__qualname__}"):
-                if found := list_declarations(cls, self.written, self._had_copies):
+        """Add the declarations in the script, and return whether they have led to further globals."""
+        while self._classes or (self._functions and self.written & (EVALUATORS - {"TypeAdapter"})):
+            owner = (self._classes or self._functions).pop(0)
+            with doubting(label := f"the declaration of {owner.__qualname__}"):
+                if isinstance(owner, type):
+                    found = list_declarations(owner, self.written, self._had_copies)
+                else:
+                    found = [*read_annotations(owner).items()]
+                if found:
                     self._parts[label] = self.of_all("", self._parts.get(label), found)
+                # The fields of a pydantic model already count with their evaluated annotations.
+                if self.written & EVALUATORS and "__pydantic_fields__" not in vars(owner):
+                    for name in sorted(find_hinted_globals(owner)):
+                        self._visit(vars(sys.modules["__main__"]), name)
         return bool(self._waiting)
 
     def _add_settings(self) -> bool:

@@ -11,4 +11,5 @@
 | `variables` | computes the digests of environment variables |
 | `own_files` | recognizes Penstock's own files in a study |
 | `constants` | recognizes functions that need not be pickled again |
+| `hints` | finds the globals that annotations name in strings |
 """

@@ -33,6 +33,7 @@ from ...common.warnings import warn_once
 from ...protocol.large_values import LARGE_BYTES
 from ...protocol.markers import MISPLACED, BaseHandle, is_task
 from ..code.constants import ATOMS, LOOK_UPS, global_generator, names_in_strings, referenced
+from ..code.hints import find_hinted_globals
 from ..code.modules import attributes_of, codes_in
 from ..code.statements import CACHE, has_identity, home_of
 from ..code.surroundings import imports_of
@@ -81,6 +82,9 @@ class Findings:
         self.sends_mapped, self.writes_mapped = sends_mapped, writes_mapped
         self.given: Collection[int] = ()  # the ids of the arguments in the pickle that is being made
         self.reseeded: set[int] = set()  # the ids of the generators that workers seed again
+        # This function gets the roots, and returns whether the globals that their annotations name have to be sent.
+        self.needs_hints: Callable[[Mapping[object, Any]], bool] | None = None
+        self._hinted: set[str] = set()  # the globals that `collect_hinted` has tried
         self.has_code = False
         self.copies_generator = False  # true if the call has a random generator, except an argument with a known seed
         self.has_cache = False  # true if the call uses a `functools.cache`, which pools before 0.4.0 cannot load
@@ -137,6 +141,23 @@ class Findings:
         fingerprints = {name: self.fingerprint(value) for name, value in found.items()}
         fresh = {name: _reseed_on_load(it) for name, it in found.items() if self.reseeds(it)}
         return found | fresh, fingerprints
+
+    def collect_hinted(self) -> list[Reduced]:
+        """Return stand-ins that set the globals which string annotations name, if the call may evaluate them."""
+        if self.needs_hints is None or not self.needs_hints(self.roots):
+            return []
+        found, waiting = [], [*self.roots.values()]
+        while waiting:
+            for name in sorted(find_hinted_globals(waiting.pop()) - self._hinted):
+                self._hinted.add(name)
+                trial = Findings(sends_state=self.sends_state)
+                # The call may never evaluate this annotation. If it does, the worker raises a NameError.
+                with suppress(Exception):
+                    dump(trial.imported(self.main[name]), trial)
+                    value = self.imported(self.main[name])
+                    found.append(Reduced(unpickling.keep, (name, self.fingerprint(value), value)))
+                    waiting += trial.roots.values()
+        return found
 
     def reseeds(self, value: Any) -> bool:
         """Return whether each worker gives this global a seed of its own."""
@@ -229,8 +250,8 @@ def _dump_function(function: Any, findings: Findings) -> Pickled:
     try:
         name = getattr(function, "__qualname__", None)
         if isinstance(name, str) and findings.main.get(name) is function:
-            return dump(Reduced(unpickling.keep, (name, findings.fingerprint(function), function)), findings)
-        return dump(function, findings)
+            function = Reduced(unpickling.keep, (name, findings.fingerprint(function), function))
+        return _dump_with_hints(function, findings)
     finally:
         findings.writes_mapped, findings.is_of_globals = before, False
 
@@ -246,9 +267,17 @@ def dump_arguments(args: Sequence[Any], kwargs: Mapping[str, Any], findings: Fin
     """Pickle the arguments of a call. Each large argument is pickled separately."""
     findings.is_of_arguments, findings.given = True, [*map(id, (*args, *kwargs.values()))]
     try:
-        return dump((args, kwargs), findings, [*args, *kwargs.values()])
+        return _dump_with_hints((args, kwargs), findings, [*args, *kwargs.values()])
     finally:
         findings.is_of_arguments = False
+
+
+def _dump_with_hints(value: object, findings: Findings, apart: Collection[object] = ()) -> Pickled:
+    """Pickle a value. If its annotations need further globals, pickle it again with these globals behind it."""
+    pickled = dump(value, findings, apart)
+    if hinted := findings.collect_hinted():
+        return dump(Reduced(operator.getitem, ((value, *hinted), 0)), findings, apart)
+    return pickled
 
 
 def dump(value: object, findings: Findings, apart: Collection[object] = ()) -> Pickled:

@@ -12,7 +12,7 @@ import re
 import sys
 from abc import ABCMeta
 from collections import deque
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from functools import cached_property, lru_cache
 from itertools import chain
@@ -20,6 +20,7 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
 from ..code.constants import names_in_strings
+from ..code.hints import EVALUATORS, find_hinted_globals
 from ..code.modules import attributes_of, codes_in, imports_in, loaded_modules, reachable, resolved, sources_of
 from ..code.statements import CACHE, MISSING, Key, dotted, has_identity, imported_modules, pairs_in, top_level, value_at
 from ..code.surroundings import imports_of
@@ -192,6 +193,28 @@ class Reach:
         self._waiting += [it for it in found if it not in self._seen]
         self._waiting += [it for it in self.subclasses if id(it) not in self._seen]
         return bool(self._waiting)
+
+
+class HintSearch:
+    """Finds out whether the calls of one executor may evaluate annotations of the script that are strings."""
+
+    def __init__(self) -> None:
+        self.is_needed = False
+        self._has_strings = False
+        self._roots: dict[object, Any] = {}
+        self._unsearched: list[Any] = []
+
+    def update(self, roots: Mapping[object, Any]) -> bool:
+        """Add the roots of a call, and return `is_needed`. Without such annotations, no code is searched."""
+        if not self.is_needed and not roots.keys() <= self._roots.keys():
+            new = {mark: it for mark, it in roots.items() if mark not in self._roots}
+            self._roots |= new
+            self._unsearched += [it for it in new.values() if type(it) is not tuple or is_own_module(it[0])]
+            self._has_strings = self._has_strings or any(map(find_hinted_globals, new.values()))
+            if self._has_strings:
+                self.is_needed = not EVALUATORS.isdisjoint(Reach(self._unsearched, (), is_rough=True).names)
+                self._unsearched = []
+        return self.is_needed
 
 
 def reach_of(roots: Collection[Any], modules: list[str]) -> Reach:

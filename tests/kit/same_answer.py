@@ -87,7 +87,8 @@ def source_for(executor: str, script: str) -> str:
     header, call = EXECUTORS[executor]
     script = textwrap.dedent(script) + ("" if "Pool(" in script else ENDING)
     workers = "" if "max_workers" in script else "max_workers=1, "
-    return header + "\n" + re.sub(r"\bPool\(", call + workers, script)
+    before, future, script = script.rpartition("from __future__ import annotations\n")  # This line has to be first.
+    return before + future + header + "\n" + re.sub(r"\bPool\(", call + workers, script)
 
 
 def run_python(

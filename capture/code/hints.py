@@ -1,0 +1,69 @@
+"""Finds the globals of the script that its annotations name in strings.
+
+No instruction loads such a global, so it is normally neither sent with a call nor part of the call's fingerprint. Both
+change if the call's code names one of the `EVALUATORS`.
+"""
+
+from __future__ import annotations
+
+import ast
+import sys
+import typing
+from collections.abc import Iterator, Mapping
+from functools import lru_cache
+from types import FunctionType
+from typing import Any, Final
+
+EVALUATORS: Final = frozenset({"get_type_hints", "get_annotations", "TypeAdapter"})
+
+
+def read_annotations(owner: Any) -> Mapping[str, Any]:
+    """Return the annotations of a class or a function, without evaluating strings."""
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format, get_annotations
+
+        return get_annotations(owner, format=Format.FORWARDREF)
+    found = vars(owner).get("__annotations__") if isinstance(owner, type) else owner.__annotations__
+    return found if isinstance(found, dict) else {}
+
+
+def find_hinted_globals(owner: object) -> set[str]:
+    """Return the globals that are needed to evaluate the annotations of a class or a function of the script."""
+    if not issubclass(type(owner), type | FunctionType) or owner.__module__ != "__main__":
+        return set()
+    main, found, waiting = vars(sys.modules["__main__"]), set[str](), [*read_annotations(owner).values()]
+    while waiting:
+        hint = waiting.pop()
+        if type(hint) is str:
+            found |= (new := {name for name in _parse_names(hint) if name in main} - found)
+            waiting += [main[name] for name in new]  # An alias may contain strings too.
+        elif type(hint) is typing.ForwardRef:
+            waiting.append(hint.__forward_arg__)
+        elif (origin := typing.get_origin(hint)) is not typing.Literal:
+            for each in typing.get_args(hint)[: 1 if origin is typing.Annotated else None]:
+                waiting += each if type(each) is list else [each]  # `Callable` has a list of parameters.
+    return found
+
+
+@lru_cache(maxsize=10_000)
+def _parse_names(text: str) -> frozenset[str]:
+    try:
+        return frozenset(_list_names(ast.parse(text.lstrip("*"), mode="eval"), True))
+    except (SyntaxError, ValueError):  # An annotation may be any text.
+        return frozenset()
+
+
+def _list_names(node: ast.AST, is_type: bool) -> Iterator[str]:
+    """Yield the names in an expression. A string is evaluated too if it stands in the place of a type."""
+    match node:
+        case ast.Name(name):
+            yield name
+        case ast.Constant(str(text)) if is_type:
+            yield from _parse_names(text)
+        case ast.Subscript(ast.Name("Annotated") | ast.Attribute(_, "Annotated"), ast.Tuple([first, *_])) if is_type:
+            yield from _list_names(first, True)
+            is_type = False
+        case ast.Subscript(ast.Name("Literal") | ast.Attribute(_, "Literal")):
+            is_type = False
+    for child in ast.iter_child_nodes(node):
+        yield from _list_names(child, is_type)
