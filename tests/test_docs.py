@@ -114,7 +114,7 @@ def test_each_row_of_the_readme_has_medians_of_one_section_of_the_performance_pa
     medians = [{*re.findall(rf"\| ({figure}) \(", section)} for section in sections]
     table = (ROOT / "README.md").read_text().split("## Speed")[1].split("##")[0]
     rows = re.findall(r"^\| \w.*", table, re.MULTILINE)
-    assert 0 < len(rows) <= 6
+    assert 0 < len(rows) <= 8
     for row in rows:
         shown = {*re.findall(figure, row)}
         assert len(shown) > 1, row
