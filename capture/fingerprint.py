@@ -107,11 +107,30 @@ class Fingerprint:
 
     def __init__(self, function: Any, scope: Scope, what: str = "the function", callee: Set[str] | None = None) -> None:
         walker = _CodeWalker(scope, callee)
-        self.parts, self._written = walker.parts_of(function, what), walker.written
+        self.parts = walker.parts_of(function, what)
+        if late := walker.late_evaluators - walker.written:  # The first walk has left out what these can read.
+            walker = _CodeWalker(scope, callee)
+            walker.written |= late
+            self.parts = walker.parts_of(function, what)
+        self._written = walker.written
         self.digest = digest_of_parts(self.parts)
         self.function = function
         self._scope, self._sentinels, self._unread = scope, walker.sentinels, walker.unread_globals()
-        self._of_arguments: dict[object, bytes] = {}  # the digests of the classes and functions in arguments
+        self._of_arguments: dict[object, Fingerprint] = {}  # for the classes and functions in arguments
+        self._bound: list[Fingerprint] = []  # for those in the arguments of a `partial`
+        self._evaluates, self._lacks_hints = not EVALUATORS.isdisjoint(walker.written), bool(walker.hinted)
+
+    def bind(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Digests:
+        """Return the digests of the arguments of a `partial`, whose code is part of every call. Raises Doubt."""
+        digests = self.of_arguments(args, kwargs)
+        self._bound = [*self._of_arguments.values()]
+        return digests
+
+    def of_brought_classes(self, classes: Collection[type]) -> bytes:
+        """Return a digest of the annotations that a call may evaluate on the classes in its parents' results."""
+        if not any(it._evaluates for it in (self, *self._bound)):
+            return b""
+        return b"".join(sorted(self._of_code(cls)._with_hints for cls in classes if find_hinted_globals(cls)))
 
     def of_arguments(self, args: Sequence[Any], kwargs: Mapping[str, Any], needs_unordered: bool = True) -> Digests:
         """Return the digests of a call's arguments. Raises Doubt."""
@@ -137,6 +156,10 @@ class Fingerprint:
             digest = walker.digest(flat)
         if not self._scope.is_versioned and not self._scope.task_module and any(map(_is_class_with_factory, flat)):
             digest = hashed("markers", [digest])  # The code can call a class that it gets, without naming it.
+        # One part of the call may evaluate the annotations of another, as when an argument is a loader.
+        code = [self, *self._bound, *walker.code]
+        if any(it._evaluates for it in code) and (hints := {it._with_hints for it in code if it._lacks_hints}):
+            digest = hashed("hints", [digest, *sorted(hints)])
         # Such a global is not sent with the call, so the worker has whatever value an earlier call has left there.
         if named := self._unread.intersection(referenced(walker.queries)):
             raise Doubt(f"a query in its arguments reads the global {min(named)}")
@@ -146,19 +169,26 @@ class Fingerprint:
         """Drop the cached digests of classes and functions in arguments, because the user's code has run since."""
         self._of_arguments.clear()
 
-    def _of_code(self, value: FunctionType | type | ModuleType) -> bytes:
+    def _of_code(self, value: FunctionType | type | ModuleType) -> Fingerprint:
         if value not in self._of_arguments:
-            self._of_arguments[value] = Fingerprint(value, self._scope, "an argument", self._written).digest
+            self._of_arguments[value] = Fingerprint(value, self._scope, "an argument", self._written)
         return self._of_arguments[value]
+
+    @cached_property
+    def _with_hints(self) -> bytes:
+        """The digest for a call in which other code may evaluate the annotations."""
+        return Fingerprint(self.function, self._scope, callee=self._written | EVALUATORS).digest
 
 
 class _ArgumentWalker(Digester):
-    def __init__(self, of_code: Callable[[Any], bytes], sentinels: dict[int, int], ignores_order: bool) -> None:
+    def __init__(self, of_code: Callable[[Any], Fingerprint], sentinels: dict[int, int], ignores_order: bool) -> None:
         super().__init__(ignores_order, sentinels)
+        self.code: list[Fingerprint] = []
         self._of_code = of_code
 
     def of_code(self, value: FunctionType | type | ModuleType) -> bytes:
-        return self._of_code(value)
+        self.code.append(fingerprint := self._of_code(value))
+        return fingerprint.digest
 
 
 class _CodeWalker(Digester):
@@ -170,6 +200,8 @@ class _CodeWalker(Digester):
         self._had_copies = callee is not None or scope.is_stateless  # See `list_declarations`.
         self._classes: list[type] = []  # the classes of the script that were reached
         self._functions: list[FunctionType] = []  # the functions of the script that were reached
+        self.hinted: set[str] = set()  # the globals that only the annotations of `_classes` name, until they count
+        self.late_evaluators: set[str] = set()  # the `EVALUATORS` in the modules that only the job imports
         self._scope, self.sends_definitions = scope, not scope.task_module
         self._package = _name_of(sys.modules.get(scope.task_module)).partition(".")[0] if scope.task_module else ""
         self._parts: Parts = {}
@@ -195,6 +227,7 @@ class _CodeWalker(Digester):
                 or self._add_settings()
                 or self._add_queried()
                 or self._add_declarations()
+                or self._add_hinted()
             ):
                 namespace, name = self._waiting.popleft()
                 label = f"the value of {name} in {self._label(namespace)}"
@@ -304,10 +337,21 @@ class _CodeWalker(Digester):
                     found = [*read_annotations(owner).items()]
                 if found:
                     self._parts[label] = self.of_all("", self._parts.get(label), found)
-                # The fields of a pydantic model already count with their evaluated annotations.
-                if self.written & EVALUATORS and "__pydantic_fields__" not in vars(owner):
-                    for name in sorted(find_hinted_globals(owner)):
-                        self._visit(vars(sys.modules["__main__"]), name)
+                if "__pydantic_fields__" not in vars(owner):  # A model's fields count with evaluated annotations.
+                    self.hinted |= find_hinted_globals(owner)
+        return bool(self._waiting)
+
+    def _add_hinted(self) -> bool:
+        """Visit the globals that annotations name if the code may evaluate them, and return whether any are new."""
+        main = vars(sys.modules["__main__"])
+        self.hinted = {name for name in self.hinted if (id(main), name) not in self._visited}
+        if self.hinted and self.written & EVALUATORS:
+            from .objects.pickling import try_dump  # imported here because cloudpickle is slow to import
+
+            for name in sorted(self.hinted):
+                if try_dump(main[name], not self._scope.is_stateless):  # Any other global is not sent either.
+                    self._visit(main, name)
+            self.hinted = set()
         return bool(self._waiting)
 
     def _add_settings(self) -> bool:
@@ -358,6 +402,7 @@ class _CodeWalker(Digester):
         # The functions of modules that are imported only when the job runs were not visited, so search their text.
         late = modules.reachable({}, self._imported, known, self._package)
         for name, source in sorted(late.items()):
+            self.late_evaluators.update(each for each in EVALUATORS if each.encode() in source.text)
             if found := _OPAQUE_IMPORT.search(_normalized(source.text)):
                 raise Doubt(f"the module {name} uses {found[1].decode()}, so it may run any code")
         loads_pickles = _UNPICKLERS & (self._packages | self._imported) or "read_pickle" in self._names

@@ -31,7 +31,7 @@ from ..capture.code.modules import Sources
 from ..capture.code.statements import script_texts
 from ..capture.code.surroundings import warn_of_unsent_variables
 from ..capture.state.ranks import check_mpi_call
-from ..capture.state.reach import HintSearch
+from ..capture.state.reach import EvaluatorSearch
 from ..capture.state.sending import StateSender
 from ..client.code.program import Program, Wishes, may_take_code
 from ..client.connection.connection import Connection
@@ -131,7 +131,7 @@ class CallMaker:
         self._copies_generator = False  # whether the latest call has sent a copy of a random generator
         self._checked: object = None  # the roots of the latest MPI call, and the number of notebook cells before it
         self.state = StateSender(self._keep, self._wishes.sends_state, self._wishes.inherited)
-        self._hints = HintSearch()
+        self._evaluators = EvaluatorSearch()
         # The findings of the latest call, the time until which its header may be used again, and that header.
         self._of_map: tuple[object, float, Mapping[str, str]] = None, 0.0, NO_HEADER
         self._with_state: tuple[object, str, Mapping[str, str]] = None, "", NO_HEADER  # the cache of `_add_state`
@@ -369,7 +369,7 @@ class CallMaker:
         findings: Findings = _pickling().Findings(
             not self._are_pools_here, self.options.writes_mapped, self._wishes.sends_state
         )
-        findings.needs_hints = self._hints.update
+        findings.evaluates_hints = self._evaluators.finds
         return findings
 
     def _dump(self, value: Any, findings: Findings, kwargs: Mapping[str, Any] | None) -> Pickled:
@@ -386,7 +386,7 @@ class CallMaker:
     def _constant(self, function: Callable[..., Any]) -> Prepared | None:
         """Return the cached pickle of a function that depends only on immutable values, or None for other functions."""
         constants = constants_of(function)
-        if constants is None or self._hints.is_needed:  # The constants lack the globals that annotations name.
+        if constants is None:
             return None
         modules, before, prepared = self._latest
         if modules != len(sys.modules) or len(before) != len(constants) or not all(map(is_, before, constants)):
@@ -408,6 +408,7 @@ class CallMaker:
         else:
             findings = self._findings()
             pickled = self._dump(function, findings, None) if prepared is None else prepared.pickled
+            findings.of_function = prepared and prepared.findings
             arguments = arguments or self._dump(args, findings, kwargs)
             for other in filter(None, (prepared and prepared.findings, self._start)):
                 findings.modules |= other.modules

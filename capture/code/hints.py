@@ -1,7 +1,8 @@
-"""Finds the globals of the script that its annotations name in strings.
+"""Finds the globals of the script that the annotations of its classes name in strings.
 
 No instruction loads such a global, so it is normally neither sent with a call nor part of the call's fingerprint. Both
-change if the call's code names one of the `EVALUATORS`.
+change if the code in the call's function or arguments names one of the `EVALUATORS`. Whatever is sent for this reason
+has to count for reuse, or an edit would go unnoticed.
 """
 
 from __future__ import annotations
@@ -11,7 +12,6 @@ import sys
 import typing
 from collections.abc import Iterator, Mapping
 from functools import lru_cache
-from types import FunctionType
 from typing import Any, Final
 
 EVALUATORS: Final = frozenset({"get_type_hints", "get_annotations", "TypeAdapter"})
@@ -27,11 +27,11 @@ def read_annotations(owner: Any) -> Mapping[str, Any]:
     return found if isinstance(found, dict) else {}
 
 
-def find_hinted_globals(owner: object) -> set[str]:
-    """Return the globals that are needed to evaluate the annotations of a class or a function of the script."""
-    if not issubclass(type(owner), type | FunctionType) or owner.__module__ != "__main__":
+def find_hinted_globals(cls: object) -> set[str]:
+    """Return the globals that are needed to evaluate the annotations of `cls`, if it is a class of the script."""
+    if not issubclass(type(cls), type) or cls.__module__ != "__main__":
         return set()
-    main, found, waiting = vars(sys.modules["__main__"]), set[str](), [*read_annotations(owner).values()]
+    main, found, waiting = vars(sys.modules["__main__"]), set[str](), [*read_annotations(cls).values()]
     while waiting:
         hint = waiting.pop()
         if type(hint) is str:

@@ -82,8 +82,9 @@ class Findings:
         self.sends_mapped, self.writes_mapped = sends_mapped, writes_mapped
         self.given: Collection[int] = ()  # the ids of the arguments in the pickle that is being made
         self.reseeded: set[int] = set()  # the ids of the generators that workers seed again
-        # This function gets the roots, and returns whether the globals that their annotations name have to be sent.
-        self.needs_hints: Callable[[Mapping[object, Any]], bool] | None = None
+        self.of_function: Findings | None = None  # the findings of the call's function, if it was pickled earlier
+        # This function gets the roots of the call, and returns whether their code may evaluate annotations.
+        self.evaluates_hints: Callable[[Mapping[object, Any]], bool] = lambda roots: False
         self._hinted: set[str] = set()  # the globals that `collect_hinted` has tried
         self.has_code = False
         self.copies_generator = False  # true if the call has a random generator, except an argument with a known seed
@@ -144,19 +145,19 @@ class Findings:
 
     def collect_hinted(self) -> list[Reduced]:
         """Return stand-ins that set the globals which string annotations name, if the call may evaluate them."""
-        if self.needs_hints is None or not self.needs_hints(self.roots):
-            return []
-        found, waiting = [], [*self.roots.values()]
-        while waiting:
-            for name in sorted(find_hinted_globals(waiting.pop()) - self._hinted):
-                self._hinted.add(name)
-                trial = Findings(sends_state=self.sends_state)
-                # The call may never evaluate this annotation. If it does, the worker raises a NameError.
-                with suppress(Exception):
-                    dump(trial.imported(self.main[name]), trial)
-                    value = self.imported(self.main[name])
-                    found.append(Reduced(unpickling.keep, (name, self.fingerprint(value), value)))
-                    waiting += trial.roots.values()
+        earlier, found = self.of_function or self, list[Reduced]()
+        roots, self._hinted = earlier.roots | self.roots, earlier._hinted | self._hinted
+        names = set[str]().union(*map(find_hinted_globals, roots.values())) - self._hinted
+        if not names or not self.evaluates_hints(roots):
+            return found
+        while names:
+            self._hinted.add(name := min(names))
+            # The call may never evaluate this annotation. If it does, the worker raises a NameError.
+            if (trial := try_dump(self.main[name], self.sends_state)) is not None:
+                value = self.imported(self.main[name])
+                found.append(Reduced(unpickling.keep, (name, self.fingerprint(value), value)))
+                names.update(*map(find_hinted_globals, trial.roots.values()))
+            names -= self._hinted
         return found
 
     def reseeds(self, value: Any) -> bool:
@@ -270,6 +271,16 @@ def dump_arguments(args: Sequence[Any], kwargs: Mapping[str, Any], findings: Fin
         return _dump_with_hints((args, kwargs), findings, [*args, *kwargs.values()])
     finally:
         findings.is_of_arguments = False
+
+
+def try_dump(value: object, sends_state: bool) -> Findings | None:
+    """Return the findings of pickling a global of the script, or None if it cannot be pickled."""
+    trial = Findings(sends_state=sends_state)
+    with suppress(Exception):  # Pickling runs user code, which can raise anything.
+        trial.fingerprint(value := trial.imported(value))
+        dump(value, trial)
+        return trial
+    return None
 
 
 def _dump_with_hints(value: object, findings: Findings, apart: Collection[object] = ()) -> Pickled:

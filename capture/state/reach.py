@@ -20,7 +20,7 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
 from ..code.constants import names_in_strings
-from ..code.hints import EVALUATORS, find_hinted_globals
+from ..code.hints import EVALUATORS
 from ..code.modules import attributes_of, codes_in, imports_in, loaded_modules, reachable, resolved, sources_of
 from ..code.statements import CACHE, MISSING, Key, dotted, has_identity, imported_modules, pairs_in, top_level, value_at
 from ..code.surroundings import imports_of
@@ -195,26 +195,17 @@ class Reach:
         return bool(self._waiting)
 
 
-class HintSearch:
-    """Finds out whether the calls of one executor may evaluate annotations of the script that are strings."""
+class EvaluatorSearch:
+    """Finds out whether the roots of a call reach code that may evaluate annotations, and remembers the answer."""
 
     def __init__(self) -> None:
-        self.is_needed = False
-        self._has_strings = False
-        self._roots: dict[object, Any] = {}
-        self._unsearched: list[Any] = []
+        self._known: dict[frozenset[object], tuple[bool, list[Any]]] = {}  # The roots keep their ids unique.
 
-    def update(self, roots: Mapping[object, Any]) -> bool:
-        """Add the roots of a call, and return `is_needed`. Without such annotations, no code is searched."""
-        if not self.is_needed and not roots.keys() <= self._roots.keys():
-            new = {mark: it for mark, it in roots.items() if mark not in self._roots}
-            self._roots |= new
-            self._unsearched += [it for it in new.values() if type(it) is not tuple or is_own_module(it[0])]
-            self._has_strings = self._has_strings or any(map(find_hinted_globals, new.values()))
-            if self._has_strings:
-                self.is_needed = not EVALUATORS.isdisjoint(Reach(self._unsearched, (), is_rough=True).names)
-                self._unsearched = []
-        return self.is_needed
+    def finds(self, roots: Mapping[object, Any]) -> bool:
+        if (marks := frozenset(roots)) not in self._known:
+            own = [it for it in roots.values() if type(it) is not tuple or is_own_module(it[0])]
+            self._known[marks] = not EVALUATORS.isdisjoint(Reach(own, (), is_rough=True).names), own
+        return self._known[marks][0]
 
 
 def reach_of(roots: Collection[Any], modules: list[str]) -> Reach:

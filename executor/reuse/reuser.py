@@ -113,6 +113,7 @@ class Reuser:
             try:
                 digests = fingerprint.of_arguments(args, kwargs, bool(earlier))
                 of_parents = self._code_of_parents(inputs) if inputs and version is None else b""
+                of_parents += fingerprint.of_brought_classes(inputs.classes) if inputs else b""
             except Doubt as doubt:
                 stored.warn(name, doubt)
                 yield Planned(None, partial(make, args, kwargs, inputs), not is_lazy, str(doubt))
@@ -190,7 +191,7 @@ class Reuser:
         fingerprint = Fingerprint(function, scope)
         parts = {**fingerprint.parts, "the options for pickles": bytes([calls.is_pickled, calls.pickled_results])}
         if bound is not None:
-            parts |= _parts_of_arguments("the arguments of the partial", fingerprint.of_arguments(*bound))
+            parts |= _parts_of_arguments("the arguments of the partial", fingerprint.bind(*bound))
         if version is not None:
             parts[VERSION] = hashed(version, ())
             if getattr(function, "__module__", None) == "__main__":  # Two scripts may use the same name for a function.

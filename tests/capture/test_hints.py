@@ -63,8 +63,8 @@ LOADER = """
 def test_only_the_names_that_python_would_evaluate_are_found(hint, names, monkeypatch):
     monkeypatch.setitem(sys.modules, "__main__", main := types.ModuleType("__main__"))
     exec("import typing\nclass Cell: pass\nrows, LIMIT, Tree = [], 3, list['Cell | Tree']", vars(main))
-    exec(f"class Row:\n    x: {hint}\ndef work(x: {hint}): pass", vars(main))
-    assert find_hinted_globals(main.Row) == find_hinted_globals(main.work) == names
+    exec(f"class Row:\n    x: {hint}", vars(main))
+    assert find_hinted_globals(main.Row) == names
 
 
 @pytest.mark.slow
@@ -85,34 +85,76 @@ def test_a_module_loads_the_classes_of_the_script_and_their_edits_count(study):
 @pytest.mark.parametrize(
     "call",
     [
-        f"pool.submit(load, Outer, {ROW}).result()",
-        f"[*pool.map(load, [Outer], [{ROW}])]",
-        "[*pool.map(read_hints, [Outer(None, None)])]",
-        "pool.submit(Model().names).result()",
-        "pool.submit(abs, -1).result(), pool.submit(convert).result()",
+        "pool.submit(load_class, Outer)",
+        "pool.submit(load_like, Outer(None, None))",
+        "pool.submit(load_late)",
+        "pool.submit(load_with, load)",
+        "pool.submit(load_with, Loader())",
+        "pool.submit(load_with, load, Outer)",
+        "pool.submit(partial(load_with, load))",
+        "pool.submit(partial(apply, load), Outer)",
+        "pool.submit(Model().load)",
+        "pool.submit(load_class, wait(pool.submit(choose)))",
     ],
 )
-def test_annotations_are_resolved_however_their_owner_reaches_the_worker(same, call):
+def test_annotations_are_resolved_and_count_however_the_class_meets_the_loader(study, call):
     script = f"""
-    def read_hints(value):
-        return typing.get_type_hints(type(value))
+    from functools import partial
+    from loader import load
+
+    def apply(loader, cls): return str(loader(cls, {ROW}).inner.share)
+    def load_class(cls): return apply(load, cls)
+    def load_like(value): return apply(load, type(value))
+    def load_with(loader, cls=None): return apply(loader, cls or Outer)
+    def choose(): return Outer
+    def wait(future): return future if "penstock" in globals() else future.result()
+
+    def load_late():
+        from late import load
+        return apply(load, Outer)
+
+    class Loader:
+        def __call__(self, cls, value): return load(cls, value)
 
     class Model(Outer):
         def __init__(self): pass
-        def names(self): return [hint.__name__ for hint in typing.get_type_hints(type(self)).values()]
+        def load(self): return apply(load, type(self).__base__)
 
-    def half(x: Share, database: Database = None): pass
-
-    def convert():
-        return str(typing.get_type_hints(other)["x"]("1/2")), half(1)
-
-    def other(x: Share): pass
-
-    if __name__ == "__main__":
-        with Pool() as pool:
-            print({call})
+    with Pool() as pool:
+        print({call}.result())
     """
-    same(CLASSES + LOADER + script)
+    study.start(CLASSES + script, {"loader.py": LOADER, "late.py": LOADER}, calls=call.count("submit"))
+    study.edit("} of {", "} in {")
+    study.check(computed=1)
+
+
+@pytest.mark.long
+def test_a_call_does_not_pay_for_annotations_of_methods_or_for_a_class_that_cannot_be_sent(study):
+    script = """
+    import plots
+
+    class Report:
+        def total(self): return 1
+
+    @dataclass
+    class Config:
+        size: int
+        database: Database | None = None
+
+        @classmethod
+        def parse(cls, size): return cls(typing.get_type_hints(cls)["size"](size))
+        def add_to(self, report: Report, figure: plots.Figure): pass
+
+    def work(config: Config, report: Report | None = None):
+        return config.size
+
+    with Pool() as pool:
+        print([*pool.map(work, [Config.parse(size) for size in "123"])])
+    """
+    study.start(CLASSES + script, {"plots.py": "class Figure: pass"})
+    study.edit("def total(self): return 1", "def total(self): return 2")
+    study.edit("pass", "size = 1", "plots.py")
+    study.check(computed=0)
 
 
 @pytest.mark.long
