@@ -60,7 +60,9 @@ class Scope(NamedTuple):
     it is installed, and if it is the script, it counts as a module, because pools import it. With `is_versioned`, the
     user's functions and classes count only by name. With `has_argv`, jobs see this program's `sys.argv`. With
     `has_bundle`, `read` returns all modules of the program. With `is_stateless`, calls are pickled without the state of
-    the program's modules.
+    the program's modules. `evaluates_hints` returns whether the call's function may evaluate annotations.
+    `hinted` collects the globals that such calls of one executor send. They stay in the workers, so they also count for
+    later calls with the same annotations.
     """
 
     read: ReadSources
@@ -69,6 +71,15 @@ class Scope(NamedTuple):
     has_argv: bool = False
     has_bundle: bool = False
     is_stateless: bool = False
+    evaluates_hints: Callable[[], bool] = lambda: False
+    hinted: set[str] | None = None
+
+    def select_hinted(self, cls: type) -> set[str]:
+        """Return the globals in the annotations of a class that count for the call, and remember them."""
+        if self.hinted is None or self.is_versioned or not (names := find_hinted_globals(cls)):
+            return set()
+        self.hinted.update(names if self.evaluates_hints() else ())
+        return names & self.hinted
 
 
 def loaded_sources(names: Collection[str]) -> Sources:
@@ -107,30 +118,11 @@ class Fingerprint:
 
     def __init__(self, function: Any, scope: Scope, what: str = "the function", callee: Set[str] | None = None) -> None:
         walker = _CodeWalker(scope, callee)
-        self.parts = walker.parts_of(function, what)
-        if late := walker.late_evaluators - walker.written:  # The first walk has left out what these can read.
-            walker = _CodeWalker(scope, callee)
-            walker.written |= late
-            self.parts = walker.parts_of(function, what)
-        self._written = walker.written
+        self.parts, self._written = walker.parts_of(function, what), walker.written
         self.digest = digest_of_parts(self.parts)
         self.function = function
         self._scope, self._sentinels, self._unread = scope, walker.sentinels, walker.unread_globals()
-        self._of_arguments: dict[object, Fingerprint] = {}  # for the classes and functions in arguments
-        self._bound: list[Fingerprint] = []  # for those in the arguments of a `partial`
-        self._evaluates, self._lacks_hints = not EVALUATORS.isdisjoint(walker.written), bool(walker.hinted)
-
-    def bind(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Digests:
-        """Return the digests of the arguments of a `partial`, whose code is part of every call. Raises Doubt."""
-        digests = self.of_arguments(args, kwargs)
-        self._bound = [*self._of_arguments.values()]
-        return digests
-
-    def of_brought_classes(self, classes: Collection[type]) -> bytes:
-        """Return a digest of the annotations that a call may evaluate on the classes in its parents' results."""
-        if not any(it._evaluates for it in (self, *self._bound)):
-            return b""
-        return b"".join(sorted(self._of_code(cls)._with_hints for cls in classes if find_hinted_globals(cls)))
+        self._of_arguments: dict[object, bytes] = {}  # the digests of the classes and functions in arguments
 
     def of_arguments(self, args: Sequence[Any], kwargs: Mapping[str, Any], needs_unordered: bool = True) -> Digests:
         """Return the digests of a call's arguments. Raises Doubt."""
@@ -140,6 +132,10 @@ class Fingerprint:
             return Digests(digest, is_plain, digest)
         names.sort()
         return Digests(digest, is_plain, self._of_flat((len(args), *args, *names, *map(kwargs.get, names)), True)[0])
+
+    def of_brought_classes(self, classes: Collection[type]) -> bytes:
+        """Return a digest of the classes in the results of a call's parents, if it may evaluate their annotations."""
+        return b"".join(sorted(map(self._of_code, filter(self._scope.select_hinted, classes))))
 
     @cached_property
     def _sees_order_of_keywords(self) -> bool:
@@ -156,10 +152,6 @@ class Fingerprint:
             digest = walker.digest(flat)
         if not self._scope.is_versioned and not self._scope.task_module and any(map(_is_class_with_factory, flat)):
             digest = hashed("markers", [digest])  # The code can call a class that it gets, without naming it.
-        # One part of the call may evaluate the annotations of another, as when an argument is a loader.
-        code = [self, *self._bound, *walker.code]
-        if any(it._evaluates for it in code) and (hints := {it._with_hints for it in code if it._lacks_hints}):
-            digest = hashed("hints", [digest, *sorted(hints)])
         # Such a global is not sent with the call, so the worker has whatever value an earlier call has left there.
         if named := self._unread.intersection(referenced(walker.queries)):
             raise Doubt(f"a query in its arguments reads the global {min(named)}")
@@ -169,26 +161,19 @@ class Fingerprint:
         """Drop the cached digests of classes and functions in arguments, because the user's code has run since."""
         self._of_arguments.clear()
 
-    def _of_code(self, value: FunctionType | type | ModuleType) -> Fingerprint:
+    def _of_code(self, value: FunctionType | type | ModuleType) -> bytes:
         if value not in self._of_arguments:
-            self._of_arguments[value] = Fingerprint(value, self._scope, "an argument", self._written)
+            self._of_arguments[value] = Fingerprint(value, self._scope, "an argument", self._written).digest
         return self._of_arguments[value]
-
-    @cached_property
-    def _with_hints(self) -> bytes:
-        """The digest for a call in which other code may evaluate the annotations."""
-        return Fingerprint(self.function, self._scope, callee=self._written | EVALUATORS).digest
 
 
 class _ArgumentWalker(Digester):
-    def __init__(self, of_code: Callable[[Any], Fingerprint], sentinels: dict[int, int], ignores_order: bool) -> None:
+    def __init__(self, of_code: Callable[[Any], bytes], sentinels: dict[int, int], ignores_order: bool) -> None:
         super().__init__(ignores_order, sentinels)
-        self.code: list[Fingerprint] = []
         self._of_code = of_code
 
     def of_code(self, value: FunctionType | type | ModuleType) -> bytes:
-        self.code.append(fingerprint := self._of_code(value))
-        return fingerprint.digest
+        return self._of_code(value)
 
 
 class _CodeWalker(Digester):
@@ -199,9 +184,10 @@ class _CodeWalker(Digester):
         self.written = {*(callee or ())}  # These are the `_names` that are not from generated methods, and `callee`.
         self._had_copies = callee is not None or scope.is_stateless  # See `list_declarations`.
         self._classes: list[type] = []  # the classes of the script that were reached
-        self._functions: list[FunctionType] = []  # the functions of the script that were reached
-        self.hinted: set[str] = set()  # the globals that only the annotations of `_classes` name, until they count
-        self.late_evaluators: set[str] = set()  # the `EVALUATORS` in the modules that only the job imports
+        self._functions: list[FunctionType] = []  # the functions of the script that were reached, except methods
+        self._named: set[str] = set()  # the globals that the code loads, and the name of the call's function
+        self._codes: list[CodeType] = []  # the user's code that was reached
+        self._is_argument = callee is not None
         self._scope, self.sends_definitions = scope, not scope.task_module
         self._package = _name_of(sys.modules.get(scope.task_module)).partition(".")[0] if scope.task_module else ""
         self._parts: Parts = {}
@@ -218,6 +204,8 @@ class _CodeWalker(Digester):
     def parts_of(self, value: Any, what: str) -> Parts:
         if isinstance(value, ModuleType):  # The code that receives a module may use any of its attributes.
             self._names |= _ANY_ATTRIBUTE
+        if type(value) is FunctionType and not self._is_argument:
+            self._named.add(value.__name__)
         with doubting(what):
             self._parts[what] = self.digest(value)
         if not self._scope.is_versioned:
@@ -226,8 +214,8 @@ class _CodeWalker(Digester):
                 or self._add_attributes()
                 or self._add_settings()
                 or self._add_queried()
+                or self._add_signatures()
                 or self._add_declarations()
-                or self._add_hinted()
             ):
                 namespace, name = self._waiting.popleft()
                 label = f"the value of {name} in {self._label(namespace)}"
@@ -281,7 +269,7 @@ class _CodeWalker(Digester):
         if not self._scope.is_versioned and self._reach(namespace):
             name = self._label(namespace)
             self._follow(code, namespace)
-            if self.sends_definitions and function.__module__ == "__main__" and not is_generated(code):
+            if self.sends_definitions and function.__module__ == "__main__" and "." not in function.__qualname__:
                 self._functions.append(function)
         return hashed(name, [values, _digest_of_bytecode(drop_random_hash(code))])
 
@@ -299,6 +287,8 @@ class _CodeWalker(Digester):
                 raise Doubt(f"{code.co_qualname} builds a query that may read any variable")
             self._queried.append(namespace)
         self._names |= names
+        self._named.update(used)
+        self._codes.append(code)
         if not is_generated(code):
             self.written |= names if "type" in used else names - {"type"}  # A field of that name builds no object.
         self._imported |= imports_of(code)
@@ -327,32 +317,38 @@ class _CodeWalker(Digester):
         return bool(self._waiting)
 
     def _add_declarations(self) -> bool:
-        """Add the declarations in the script, and return whether they have led to further globals."""
-        while self._classes or (self._functions and self.written & (EVALUATORS - {"TypeAdapter"})):
-            owner = (self._classes or self._functions).pop(0)
-            with doubting(label := f"the declaration of {owner.__qualname__}"):
-                if isinstance(owner, type):
-                    found = list_declarations(owner, self.written, self._had_copies)
-                else:
-                    found = [*read_annotations(owner).items()]
-                if found:
+        """Add the declarations of the script's classes, and return whether they have led to further globals."""
+        while self._classes:
+            cls = self._classes.pop(0)
+            with doubting(label := f"the declaration of {cls.__qualname__}"):
+                if hinted := self._scope.select_hinted(cls):
+                    self.written.add("get_type_hints")  # The evaluator may be in code that this walk does not reach.
+                    # The fields of a pydantic model already count with their evaluated annotations.
+                    self._visit_hinted(() if "__pydantic_fields__" in vars(cls) else hinted)
+                if found := list_declarations(cls, self.written, self._had_copies):
                     self._parts[label] = self.of_all("", self._parts.get(label), found)
-                if "__pydantic_fields__" not in vars(owner):  # A model's fields count with evaluated annotations.
-                    self.hinted |= find_hinted_globals(owner)
         return bool(self._waiting)
 
-    def _add_hinted(self) -> bool:
-        """Visit the globals that annotations name if the code may evaluate them, and return whether any are new."""
+    def _add_signatures(self) -> bool:
+        """Add the annotations of the functions that an evaluator may get, and return whether they lead to globals."""
+        while self._functions and self.written & (EVALUATORS - {"TypeAdapter"}):
+            name = (function := self._functions.pop(0)).__name__
+            is_only_called = name in self._named and not any(name in _passed_globals(it) for it in self._codes)
+            if not is_only_called or function.__globals__.get(name) is not function:
+                with doubting(label := f"the declaration of {name}"):
+                    if found := [*read_annotations(function).items()]:
+                        self._parts[label] = self.of_all("", self._parts.get(label), found)
+                        self._visit_hinted(find_hinted_globals(function))  # Another call may have sent them.
+        return bool(self._waiting)
+
+    def _visit_hinted(self, names: Collection[str]) -> None:
+        """Visit the globals that annotations name, except those that cannot be sent."""
+        from .objects.pickling import try_dump  # imported here because cloudpickle is slow to import
+
         main = vars(sys.modules["__main__"])
-        self.hinted = {name for name in self.hinted if (id(main), name) not in self._visited}
-        if self.hinted and self.written & EVALUATORS:
-            from .objects.pickling import try_dump  # imported here because cloudpickle is slow to import
-
-            for name in sorted(self.hinted):
-                if try_dump(main[name], not self._scope.is_stateless):  # Any other global is not sent either.
-                    self._visit(main, name)
-            self.hinted = set()
-        return bool(self._waiting)
+        for name in sorted(names):
+            if (id(main), name) not in self._visited and try_dump(main[name], not self._scope.is_stateless):
+                self._visit(main, name)
 
     def _add_settings(self) -> bool:
         """Visit the globals that the user's modules pass to calls when they are imported, as in `random.seed(SEED)`."""
@@ -402,7 +398,6 @@ class _CodeWalker(Digester):
         # The functions of modules that are imported only when the job runs were not visited, so search their text.
         late = modules.reachable({}, self._imported, known, self._package)
         for name, source in sorted(late.items()):
-            self.late_evaluators.update(each for each in EVALUATORS if each.encode() in source.text)
             if found := _OPAQUE_IMPORT.search(_normalized(source.text)):
                 raise Doubt(f"the module {name} uses {found[1].decode()}, so it may run any code")
         loads_pickles = _UNPICKLERS & (self._packages | self._imported) or "read_pickle" in self._names
@@ -490,6 +485,13 @@ def _names_in(code: CodeType) -> tuple[tuple[str, ...], frozenset[str]]:
     loads = ("LOAD_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS")
     used = tuple(dict.fromkeys(each.argval for each in instructions if each.opname in loads))
     return used, frozenset(name for inner in codes for name in inner.co_names)
+
+
+@lru_cache(maxsize=10_000)
+def _passed_globals(code: CodeType) -> frozenset[str]:
+    """Return the globals that a function loads without calling them. For a call, the lowest bit of `arg` is set."""
+    loads = (each for inner in codes_in(code) for each in dis.get_instructions(inner) if each.opname == "LOAD_GLOBAL")
+    return frozenset(each.argval for each in loads if not (each.arg or 0) & 1)
 
 
 def _digest_of_bytecode(code: CodeType) -> bytes:

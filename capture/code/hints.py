@@ -1,8 +1,8 @@
-"""Finds the globals of the script that the annotations of its classes name in strings.
+"""Finds the globals of the script that its annotations name in strings.
 
-No instruction loads such a global, so it is normally neither sent with a call nor part of the call's fingerprint. Both
-change if the code in the call's function or arguments names one of the `EVALUATORS`. Whatever is sent for this reason
-has to count for reuse, or an edit would go unnoticed.
+No instruction loads such a global, so it is normally neither sent with a call nor part of the call's fingerprint. For
+the annotations of classes, both change if the call's function reaches one of the `EVALUATORS`. The pickler and the
+fingerprint must ask the same search about that, or an edit would go unnoticed.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import sys
 import typing
 from collections.abc import Iterator, Mapping
 from functools import lru_cache
+from types import FunctionType
 from typing import Any, Final
 
 EVALUATORS: Final = frozenset({"get_type_hints", "get_annotations", "TypeAdapter"})
@@ -27,11 +28,11 @@ def read_annotations(owner: Any) -> Mapping[str, Any]:
     return found if isinstance(found, dict) else {}
 
 
-def find_hinted_globals(cls: object) -> set[str]:
-    """Return the globals that are needed to evaluate the annotations of `cls`, if it is a class of the script."""
-    if not issubclass(type(cls), type) or cls.__module__ != "__main__":
+def find_hinted_globals(owner: type | FunctionType) -> set[str]:
+    """Return the globals of the script that are needed to evaluate the annotations of a class or a function."""
+    if owner.__module__ != "__main__":
         return set()
-    main, found, waiting = vars(sys.modules["__main__"]), set[str](), [*read_annotations(cls).values()]
+    main, found, waiting = vars(sys.modules["__main__"]), set[str](), [*read_annotations(owner).values()]
     while waiting:
         hint = waiting.pop()
         if type(hint) is str:

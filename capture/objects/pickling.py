@@ -82,10 +82,8 @@ class Findings:
         self.sends_mapped, self.writes_mapped = sends_mapped, writes_mapped
         self.given: Collection[int] = ()  # the ids of the arguments in the pickle that is being made
         self.reseeded: set[int] = set()  # the ids of the generators that workers seed again
-        self.of_function: Findings | None = None  # the findings of the call's function, if it was pickled earlier
-        # This function gets the roots of the call, and returns whether their code may evaluate annotations.
-        self.evaluates_hints: Callable[[Mapping[object, Any]], bool] = lambda roots: False
-        self._hinted: set[str] = set()  # the globals that `collect_hinted` has tried
+        self.evaluates_hints: Callable[[], bool] = lambda: False  # whether the function may evaluate annotations
+        self._sent: set[str] = set()  # the globals that travel with the call, or that `collect_hinted` has tried
         self.has_code = False
         self.copies_generator = False  # true if the call has a random generator, except an argument with a known seed
         self.has_cache = False  # true if the call uses a `functools.cache`, which pools before 0.4.0 cannot load
@@ -141,24 +139,26 @@ class Findings:
             found |= {name: self.imported(each) for name, each in self._inside.get(id(value), {}).items()}
         fingerprints = {name: self.fingerprint(value) for name, value in found.items()}
         fresh = {name: _reseed_on_load(it) for name, it in found.items() if self.reseeds(it)}
+        self._sent.update(found)
         return found | fresh, fingerprints
 
     def collect_hinted(self) -> list[Reduced]:
         """Return stand-ins that set the globals which string annotations name, if the call may evaluate them."""
-        earlier, found = self.of_function or self, list[Reduced]()
-        roots, self._hinted = earlier.roots | self.roots, earlier._hinted | self._hinted
-        names = set[str]().union(*map(find_hinted_globals, roots.values())) - self._hinted
-        if not names or not self.evaluates_hints(roots):
+        found, names = list[Reduced](), self._list_hinted() - self._sent
+        if not names or not self.evaluates_hints():
             return found
         while names:
-            self._hinted.add(name := min(names))
+            self._sent.add(name := min(names))
             # The call may never evaluate this annotation. If it does, the worker raises a NameError.
             if (trial := try_dump(self.main[name], self.sends_state)) is not None:
                 value = self.imported(self.main[name])
                 found.append(Reduced(unpickling.keep, (name, self.fingerprint(value), value)))
-                names.update(*map(find_hinted_globals, trial.roots.values()))
-            names -= self._hinted
+                names |= trial._list_hinted()
+            names -= self._sent
         return found
+
+    def _list_hinted(self) -> set[str]:
+        return {name for it in self.roots.values() if issubclass(type(it), type) for name in find_hinted_globals(it)}
 
     def reseeds(self, value: Any) -> bool:
         """Return whether each worker gives this global a seed of its own."""

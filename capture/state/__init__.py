@@ -7,6 +7,7 @@ worker names them in a warning.
 | module | what it does |
 |---|---|
 | `reach` | finds the values that some functions can reach |
+| `evaluators` | finds out whether a function may evaluate annotations |
 | `settings` | reads and restores the settings of Python and of common libraries |
 | `loggers` | does the same for the configuration of logging |
 | `libraries` | lists what the script has done to libraries, including those settings |

@@ -12,7 +12,7 @@ import re
 import sys
 from abc import ABCMeta
 from collections import deque
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable
 from contextlib import suppress
 from functools import cached_property, lru_cache
 from itertools import chain
@@ -20,7 +20,6 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
 from ..code.constants import names_in_strings
-from ..code.hints import EVALUATORS
 from ..code.modules import attributes_of, codes_in, imports_in, loaded_modules, reachable, resolved, sources_of
 from ..code.statements import CACHE, MISSING, Key, dotted, has_identity, imported_modules, pairs_in, top_level, value_at
 from ..code.surroundings import imports_of
@@ -193,19 +192,6 @@ class Reach:
         self._waiting += [it for it in found if it not in self._seen]
         self._waiting += [it for it in self.subclasses if id(it) not in self._seen]
         return bool(self._waiting)
-
-
-class EvaluatorSearch:
-    """Finds out whether the roots of a call reach code that may evaluate annotations, and remembers the answer."""
-
-    def __init__(self) -> None:
-        self._known: dict[frozenset[object], tuple[bool, list[Any]]] = {}  # The roots keep their ids unique.
-
-    def finds(self, roots: Mapping[object, Any]) -> bool:
-        if (marks := frozenset(roots)) not in self._known:
-            own = [it for it in roots.values() if type(it) is not tuple or is_own_module(it[0])]
-            self._known[marks] = not EVALUATORS.isdisjoint(Reach(own, (), is_rough=True).names), own
-        return self._known[marks][0]
 
 
 def reach_of(roots: Collection[Any], modules: list[str]) -> Reach:

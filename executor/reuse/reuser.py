@@ -8,7 +8,7 @@ import pickle
 import re
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from functools import partial
+from functools import cache, partial
 from itertools import groupby, islice, zip_longest
 from operator import itemgetter
 from typing import Any
@@ -20,6 +20,7 @@ from ...capture.inputs.checks import Viewpoint
 from ...capture.inputs.declared_files import FileDigests
 from ...capture.objects import namesakes
 from ...capture.objects.digests import Doubt, hashed
+from ...capture.state.evaluators import reaches_evaluator
 from ...client.connection.operations import forget_jobs
 from ...client.connection.steps import Steps
 from ...client.jobs.inputs import Handle, Inputs, check_broker, contains, origins, repeats_in
@@ -56,6 +57,7 @@ class Reuser:
         self._maker, self._calls, self._version, self._study = maker, maker.options, version, study
         self._files, self._directory = files, directory
         self._known: Parts = {}  # the latest digest of each part of any function
+        self._hinted: set[str] = set()  # See `Scope`.
         self._digests = FileDigests(study.study if study and files else None)
         self._first_start = self._start_parts()  # the fingerprint of the initializer, from when it was pickled
 
@@ -163,9 +165,11 @@ class Reuser:
             found += digest_of_parts({name: it for name, it in parts.items() if is_class or name != "a parent"})
         return found
 
-    def _scope(self, version: str | None) -> Scope:
+    def _scope(self, version: str | None, function: Any = None) -> Scope:
         calls, read = self._calls, self._maker.sources if self._calls.is_pickled else loaded_sources
         scope = Scope(read, is_versioned=version is not None, has_argv=calls.is_local, has_bundle=calls.is_pickled)
+        if function is not None and calls.is_pickled:
+            scope = scope._replace(evaluates_hints=cache(partial(reaches_evaluator, function)), hinted=self._hinted)
         return scope._replace(is_stateless=calls.is_pickled and not (calls.wishes and calls.wishes.sends_state))
 
     def _start_parts(self) -> Parts | Doubt:
@@ -174,7 +178,7 @@ class Reuser:
             return {}
         self._maker.sources(())  # This pickles the initializer, unless that has already happened.
         try:
-            initializer = Fingerprint(start.func, self._scope(self._version), "the initializer")
+            initializer = Fingerprint(start.func, self._scope(self._version, start), "the initializer")
             parts = {f"{part} (initializer)": digest for part, digest in initializer.parts.items()}
             return parts | _parts_of_arguments("the initargs", initializer.of_arguments(start.args, start.keywords))
         except Doubt as doubt:
@@ -185,13 +189,13 @@ class Reuser:
 
         The parts that Penstock 0.4.0 did not know are returned separately.
         """
-        calls, scope, bound, whole = self._calls, self._scope(version), None, function
+        calls, scope, bound, whole = self._calls, self._scope(version, function), None, function
         if type(function) is partial:  # A pool that calls the function by its name does not see the `partial`.
             function, bound = function.func, (function.args, function.keywords)
         fingerprint = Fingerprint(function, scope)
         parts = {**fingerprint.parts, "the options for pickles": bytes([calls.is_pickled, calls.pickled_results])}
         if bound is not None:
-            parts |= _parts_of_arguments("the arguments of the partial", fingerprint.bind(*bound))
+            parts |= _parts_of_arguments("the arguments of the partial", fingerprint.of_arguments(*bound))
         if version is not None:
             parts[VERSION] = hashed(version, ())
             if getattr(function, "__module__", None) == "__main__":  # Two scripts may use the same name for a function.

@@ -88,9 +88,8 @@ def test_a_module_loads_the_classes_of_the_script_and_their_edits_count(study):
         "pool.submit(load_class, Outer)",
         "pool.submit(load_like, Outer(None, None))",
         "pool.submit(load_late)",
-        "pool.submit(load_with, load)",
-        "pool.submit(load_with, Loader())",
-        "pool.submit(load_with, load, Outer)",
+        "pool.submit(load_with_global)",
+        "pool.submit(Loader(), Outer)",
         "pool.submit(partial(load_with, load))",
         "pool.submit(partial(apply, load), Outer)",
         "pool.submit(Model().load)",
@@ -105,7 +104,7 @@ def test_annotations_are_resolved_and_count_however_the_class_meets_the_loader(s
     def apply(loader, cls): return str(loader(cls, {ROW}).inner.share)
     def load_class(cls): return apply(load, cls)
     def load_like(value): return apply(load, type(value))
-    def load_with(loader, cls=None): return apply(loader, cls or Outer)
+    def load_with(loader): return apply(loader, Outer)
     def choose(): return Outer
     def wait(future): return future if "penstock" in globals() else future.result()
 
@@ -114,7 +113,11 @@ def test_annotations_are_resolved_and_count_however_the_class_meets_the_loader(s
         return apply(load, Outer)
 
     class Loader:
-        def __call__(self, cls, value): return load(cls, value)
+        def __call__(self, cls): return self.read(cls)
+        def read(self, cls): return apply(load, cls)
+
+    LOADER = Loader()
+    def load_with_global(): return LOADER.read(Outer)
 
     class Model(Outer):
         def __init__(self): pass
@@ -129,32 +132,55 @@ def test_annotations_are_resolved_and_count_however_the_class_meets_the_loader(s
 
 
 @pytest.mark.long
-def test_a_call_does_not_pay_for_annotations_of_methods_or_for_a_class_that_cannot_be_sent(study):
-    script = """
-    import plots
+@pytest.mark.parametrize(
+    ("fields", "result"),
+    [
+        pytest.param("report: Report | None = None", "Config(config.size + 1)", id="only the script parses"),
+        pytest.param("database: Database | None = None", "Config.parse(config.size)", id="a field cannot be sent"),
+    ],
+)
+def test_a_study_is_reused_although_annotations_name_what_differs_in_each_run(study, fields, result):
+    script = f"""
+    import time
+
+    START = time.time()
 
     class Report:
-        def total(self): return 1
+        def elapsed(self): return time.time() - START
 
-    @dataclass
+    @dataclass(frozen=True)
     class Config:
         size: int
-        database: Database | None = None
+        {fields}
 
         @classmethod
-        def parse(cls, size): return cls(typing.get_type_hints(cls)["size"](size))
-        def add_to(self, report: Report, figure: plots.Figure): pass
+        def parse(cls, size): return cls(typing.get_type_hints(Sizes)["size"](size))
+        def add_to(self, report: Report): pass
+
+    class Sizes:
+        size: int
 
     def work(config: Config, report: Report | None = None):
-        return config.size
+        return {result}.size
 
     with Pool() as pool:
         print([*pool.map(work, [Config.parse(size) for size in "123"])])
     """
-    study.start(CLASSES + script, {"plots.py": "class Figure: pass"})
-    study.edit("def total(self): return 1", "def total(self): return 2")
-    study.edit("pass", "size = 1", "plots.py")
-    study.check(computed=0)
+    study.start(CLASSES + script)
+
+
+@pytest.mark.long
+def test_a_class_that_an_earlier_call_has_left_in_the_worker_counts(study):
+    script = f"""
+    def check(): return [*typing.get_type_hints(Outer)]
+    def work(loader): return str(loader(Outer, {ROW}).inner.share)
+
+    with Pool() as pool:
+        print(pool.submit(check).result(), pool.submit(work, load).result())
+    """
+    study.start(CLASSES + LOADER + script, calls=2)
+    study.edit("} of {", "} in {")
+    study.check(computed=2)
 
 
 @pytest.mark.long
@@ -180,10 +206,14 @@ def test_an_edit_of_the_annotation_of_a_function_counts_if_the_call_reads_it(stu
         from typing import get_type_hints
 
         def scale(x: int): return 2 * x
+        def show(text: object): return str(text)
 
-        def work(x):
-            return scale(get_type_hints(scale)["x"](x))
+        def work(number: float):
+            return show(scale(get_type_hints(scale)["x"](number)))
     """)
+    study.edit("text: object", "text: str")
+    study.edit("number: float", "number: int")
+    study.check(computed=0)
     study.edit("x: int", "x: str")
     study.check(computed=3)
 

@@ -1,0 +1,56 @@
+"""Finds out whether a call's function may evaluate annotations, which decides whether their globals are needed."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+from itertools import chain
+from types import FunctionType, MethodType, ModuleType
+from typing import Any
+
+from ..code.hints import EVALUATORS
+from ..code.statements import CACHE
+from ..objects.contents import is_own_module
+from .reach import Reach, uses_of
+
+
+def reaches_evaluator(function: Any) -> bool:
+    """Return whether the user's code that this function may run names one of the `EVALUATORS`."""
+    return not EVALUATORS.isdisjoint(_CallReach(_list_code(function), (), is_rough=True).names)
+
+
+class _CallReach(Reach):
+    """A search that follows a method only if it is special, or if the reached code has its name.
+
+    Many classes have a method such as `from_dict`, which evaluates annotations, and which only the script calls.
+    """
+
+    def _visit_class(self, cls: type) -> None:
+        if cls.__module__ == "__main__" or is_own_module(cls.__module__):
+            self._classes.append(cls)
+            self._waiting += cls.__bases__
+
+    def _visit_function(self, function: FunctionType) -> None:
+        super()._visit_function(function)
+        if function.__module__ == "__main__":  # The function may call a method of a global object.
+            for name in uses_of(function.__code__).globals:
+                self._waiting += _list_code(function.__globals__.get(name))
+
+    def _add_attributes(self) -> bool:
+        for name, value in chain.from_iterable(vars(cls).items() for cls in self._classes):
+            if name in self.names or name.startswith("__"):
+                self._waiting += [it for it in _list_code(value) if id(it) not in self._seen]
+        return super()._add_attributes()
+
+
+def _list_code(value: Any) -> Iterator[Any]:
+    """Yield the functions, classes and modules behind a value. An object stands for its class."""
+    kind = type(value)
+    if kind is partial:
+        yield from chain.from_iterable(map(_list_code, (value.func, *value.args, *value.keywords.values())))
+    elif kind is MethodType:
+        yield from (*_list_code(value.__func__), *_list_code(value.__self__))
+    elif kind in (classmethod, staticmethod, property):
+        yield from _list_code(value.fget if kind is property else value.__func__)
+    else:
+        yield value if issubclass(kind, (type, ModuleType, FunctionType, CACHE)) else kind
