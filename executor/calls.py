@@ -30,7 +30,7 @@ from ..capture.code.constants import constants_of
 from ..capture.code.modules import Sources
 from ..capture.code.statements import script_texts
 from ..capture.code.surroundings import warn_of_unsent_variables
-from ..capture.state.evaluators import reaches_evaluator
+from ..capture.state.evaluators import EvaluatorSearch
 from ..capture.state.ranks import check_mpi_call
 from ..capture.state.sending import StateSender
 from ..client.code.program import Program, Wishes, may_take_code
@@ -131,7 +131,7 @@ class CallMaker:
         self._copies_generator = False  # whether the latest call has sent a copy of a random generator
         self._checked: object = None  # the roots of the latest MPI call, and the number of notebook cells before it
         self.state = StateSender(self._keep, self._wishes.sends_state, self._wishes.inherited)
-        self._evaluators: dict[frozenset[object], tuple[bool, list[Any]]] = {}  # the cache of `_evaluates_hints`
+        self._evaluators = EvaluatorSearch()
         # The findings of the latest call, the time until which its header may be used again, and that header.
         self._of_map: tuple[object, float, Mapping[str, str]] = None, 0.0, NO_HEADER
         self._with_state: tuple[object, str, Mapping[str, str]] = None, "", NO_HEADER  # the cache of `_add_state`
@@ -378,18 +378,11 @@ class CallMaker:
         if kwargs is None and not callable(value):
             raise InvalidArgument(f"{value!r} is no function", "give a function, followed by its arguments")
         if kwargs is None:
-            findings.evaluates_hints = partial(self._evaluates_hints, value, findings.roots)
+            findings.evaluates_hints = self._evaluators.prepare(value, findings.roots)
         try:
             return dump_function(value, findings) if kwargs is None else dump_arguments(value, kwargs, findings)
         except Exception as error:  # pickling runs user code, which can raise anything
             raise unpicklable(error) from error
-
-    def _evaluates_hints(self, function: Any, roots: Mapping[object, Any]) -> bool:
-        """Return whether a function may evaluate annotations. The cache keeps the roots, so their ids stay unique."""
-        method = getattr(function.func if type(function) is partial else function, "__func__", None)
-        if (marks := frozenset([*roots, method])) not in self._evaluators:
-            self._evaluators[marks] = reaches_evaluator(function), [*roots.values()]
-        return self._evaluators[marks][0]
 
     def _constant(self, function: Callable[..., Any]) -> Prepared | None:
         """Return the cached pickle of a function that depends only on immutable values, or None for other functions."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from itertools import chain
 from types import FunctionType, MethodType, ModuleType
@@ -16,7 +16,29 @@ from .reach import Reach, uses_of
 
 def reaches_evaluator(function: Any) -> bool:
     """Return whether the user's code that this function may run names one of the `EVALUATORS`."""
-    return not EVALUATORS.isdisjoint(_CallReach(_list_code(function), (), is_rough=True).names)
+    return _search([*_list_code(function)])
+
+
+class EvaluatorSearch:
+    """Remembers the results of `reaches_evaluator` for the calls of one executor."""
+
+    def __init__(self) -> None:
+        self._known: dict[frozenset[object], tuple[bool, list[Any]]] = {}  # The roots are kept, so ids stay unique.
+
+    def prepare(self, function: Any, roots: Mapping[object, Any]) -> Callable[[], bool]:
+        """Return a function that searches when it is called. It keeps no object of the call alive."""
+        return partial(self._look_up, [*_list_code(function)], roots)
+
+    def _look_up(self, code: list[Any], roots: Mapping[object, Any]) -> bool:
+        # Two methods of one object have the same roots, and differ only in their first code.
+        first = code[0].__code__ if type(code[0]) is FunctionType else None
+        if (marks := frozenset([*roots, first])) not in self._known:
+            self._known[marks] = _search(code), [*roots.values()]
+        return self._known[marks][0]
+
+
+def _search(code: list[Any]) -> bool:
+    return not EVALUATORS.isdisjoint(_CallReach(code, (), is_rough=True).names)
 
 
 class _CallReach(Reach):
