@@ -95,6 +95,9 @@ class Repair:
                     self.dead.add(job)
                     if info["properties"].get("on_failure") == "release":
                         yield from self._put_after_parents(job, info["parents"])
+                        if info["headers"].get(FROM_PARENTS):  # All parents are arguments, so the job needs them.
+                            failed = (it for key in self.needs[job] for it in self.needs[key])
+                            waiting.update(it for it in failed if it not in self.needs)
                         continue
                 # The parents of a dead job have succeeded, but their retries may have failed.
                 own = info.get("latest_parents", () if job in self.dead else info["parents"])
@@ -113,7 +116,7 @@ class Repair:
             waiting.difference_update(some)
 
     def _put_after_parents(self, job: Job, parents: Iterable[Range]) -> Steps[None]:
-        """Let the failed parents of a job that does not need them come first, if they are retried for other jobs."""
+        """Let the failed parents of a job that runs without them come first, if they are retried."""
         self.needs[job] = [(*jobs, "earlier") for jobs in parents]
         for key in self.needs[job]:
             if key not in self.needs:

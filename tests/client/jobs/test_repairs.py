@@ -63,6 +63,30 @@ def test_a_retry_takes_the_latest_retry_of_its_parent(lab, way):
     assert newer.result(0) == 1
 
 
+@penstock.task(queue="second")
+def summarize(given=None):
+    return given
+
+
+@pytest.mark.parametrize(("link", "retried"), [("argument", 1), ("after", 0), ("both", 0)])
+def test_a_repair_retries_the_parent_of_a_released_job_only_if_that_job_needs_its_result(lab, link, retried):
+    other = lab.client.submit("first", 0)
+    lab.end("first")
+    parent = lab.client.submit("first", 1)
+    lab.end("first", is_good=False)
+    options = {} if link == "argument" else {"after": parent}
+    given = {"argument": parent, "after": None, "both": other}[link]
+    released = summarize.options(on_failure="release", **options).submit(lab.client, given)
+    last = summarize.submit(lab.client, released)
+    lab.end("second", is_good=False)
+    again = last.retry()
+    assert lab.client.describe("first").unfinished == retried
+    assert lab.client.describe("second").ready == 1 - retried
+    for queue in ("first", "second", "second"):
+        lab.end(queue)
+    assert again.status() == "done"
+
+
 def test_a_retry_that_was_cancelled_by_hand_is_passed_over_with_a_warning(lab, caplog):
     parent, jobs = lab.kill_mixed_jobs()
     newer = lab.run_again(parent)
