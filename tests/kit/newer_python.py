@@ -104,6 +104,25 @@ CLASS_ANNOTATIONS = """
         names = [*get_annotations(Point, format=Format.FORWARDREF)]
         return get_type_hints(Plain), Row.__annotations__, Point(double(x)), names, GROW(x), GROW("a")
 """
+STRING_ANNOTATIONS = """
+    from __future__ import annotations
+    from dataclasses import dataclass
+    from pathlib import Path
+    from typing import NamedTuple, TypedDict, get_type_hints
+
+    class Row(TypedDict):
+        path: Path
+
+    class Pair(NamedTuple):
+        row: Row
+
+    @dataclass
+    class Box[T]:
+        pair: Pair
+
+    def work(x):
+        return get_type_hints(get_type_hints(get_type_hints(Box)["pair"])["row"])["path"](str(x)).name
+"""
 LAZY_ANNOTATIONS = """
     from dataclasses import dataclass, fields
     from typing import TYPE_CHECKING, get_type_hints
@@ -206,6 +225,7 @@ def compare_newer_scripts(python: Path, environment: Mapping[str, str], director
         (12, "type-statements", TYPE_STATEMENTS),
         (12, "lazy-types", LAZY_TYPES),
         (13, "type-defaults", TYPE_DEFAULTS),
+        (12, "string-annotations", STRING_ANNOTATIONS),
         (14, "lazy-annotations", LAZY_ANNOTATIONS),
         (14, "class-annotations", CLASS_ANNOTATIONS),
         (15, "lazy-imports", LAZY_IMPORTS),
