@@ -114,8 +114,7 @@ class Reuser:
             args, kwargs, inputs = link(*call)
             try:
                 digests = fingerprint.of_arguments(args, kwargs, bool(earlier))
-                of_parents = self._code_of_parents(inputs) if inputs and version is None else b""
-                of_parents += fingerprint.of_brought_classes(inputs.classes) if inputs else b""
+                of_parents = self._code_of_parents(inputs, fingerprint) if inputs and version is None else b""
             except Doubt as doubt:
                 stored.warn(name, doubt)
                 yield Planned(None, partial(make, args, kwargs, inputs), not is_lazy, str(doubt))
@@ -156,14 +155,14 @@ class Reuser:
             classes += filter(lambda it: it.__module__ == "__main__", type.__subclasses__(cls))
         return dict.fromkeys(classes)
 
-    def _code_of_parents(self, inputs: Inputs) -> bytes:
-        """Return a digest of what parents with a `version` can reach, because their results may bring those classes."""
+    def _code_of_parents(self, inputs: Inputs, fingerprint: Fingerprint) -> bytes:
+        """Return a digest of the classes that parents' results may bring. With a `version`, that is all they reach."""
         found = b""
         for code in inputs.versioned:
             parts = Fingerprint(code, self._scope(None), "a parent").parts
             is_class = isinstance(code, type)  # The statements of a parent's own function cannot reach its children.
             found += digest_of_parts({name: it for name, it in parts.items() if is_class or name != "a parent"})
-        return found
+        return found + fingerprint.of_brought_classes(inputs.classes)
 
     def _scope(self, version: str | None, function: Any = None) -> Scope:
         calls, read = self._calls, self._maker.sources if self._calls.is_pickled else loaded_sources
