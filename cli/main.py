@@ -17,7 +17,9 @@ import gc
 import os
 import signal
 import sys
-from collections.abc import Sequence
+import threading
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from types import FrameType
 from typing import Final, NoReturn, TextIO
 
@@ -34,6 +36,7 @@ from .lazy_commands import LazyCommands
 
 TERMINATED: Final = SIGNALLED + signal.SIGTERM
 BROKEN_PIPE: Final = SIGNALLED + getattr(signal, "SIGPIPE", 13)  # Windows has no SIGPIPE.
+REPEAT_S: Final = 0.05  # Seconds after which a SIGTERM that has only interrupted a finalizer is sent again.
 NOT_ON_WINDOWS: Final = ("fcntl", "pwd", "resource", "termios")  # Standard modules that Windows lacks.
 IMPORTED_OBJECTS: Final = 35_000  # About as many objects as the imports of a broker, a pool or a client create.
 # click 8.1 has no such exception and prints the help itself.
@@ -218,7 +221,8 @@ def _main(arguments: Sequence[str] | None) -> int:
     _skip_first_collections()
     output.prepare()
     try:
-        code = run(arguments)
+        with _repeating_lost_signals(ended):
+            code = run(arguments)
     except BrokenPipeError:  # The pipe on stderr is closed too.
         _drop_output(sys.stdout, sys.stderr)
         code = BROKEN_PIPE
@@ -228,6 +232,30 @@ def _main(arguments: Sequence[str] | None) -> int:
             sys.exit(TERMINATED)
         raise
     return TERMINATED if ended else code
+
+
+@contextmanager
+def _repeating_lost_signals(received: Sequence[int]) -> Iterator[None]:
+    """Send a signal again if its SystemExit was raised in a finalizer, where Python ignores all exceptions."""
+    usual = sys.unraisablehook
+    timers: list[threading.Timer] = []
+
+    def repeat(ignored: sys.UnraisableHookArgs) -> None:
+        if not (received and isinstance(ignored.exc_value, SystemExit)):
+            usual(ignored)
+            return
+        # Without the delay, the handler would run within this hook, whose exceptions are ignored too.
+        timers.append(threading.Timer(REPEAT_S, os.kill, (os.getpid(), received[-1])))
+        timers[-1].start()
+
+    sys.unraisablehook = repeat
+    try:
+        yield
+    finally:
+        if sys.unraisablehook is repeat:  # Otherwise the user's code has set a hook.
+            sys.unraisablehook = usual
+        for timer in timers:
+            timer.cancel()
 
 
 def _skip_first_collections() -> None:

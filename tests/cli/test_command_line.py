@@ -259,6 +259,46 @@ def test_a_terminated_command_exits_143_even_if_another_exception_replaced_the_e
     assert subprocess.run([sys.executable, "-c", code], timeout=60, check=False).returncode == 143
 
 
+TERMINATED_IN_A_FINALIZER = """
+import signal, time, weakref
+from penstock.cli import main
+
+def terminate():
+    signal.raise_signal(signal.SIGTERM)
+
+class Finalized:
+    def __del__(self):
+        terminate()
+
+class Faulty:
+    def __del__(self):
+        raise ValueError("an ordinary error")
+
+def run(arguments):
+    try:
+        Faulty()
+        {statement}
+        time.sleep(20)
+        print("went on")
+    finally:
+        time.sleep(0.3)  # No further signal may interrupt the cleanup.
+        print("cleaned up")
+
+main.run = run
+main.main([])
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("statement", ["Finalized()", "weakref.finalize(set(), terminate)"])
+def test_sigterm_ends_a_command_even_if_it_arrives_in_a_finalizer(statement: str) -> None:
+    code = TERMINATED_IN_A_FINALIZER.format(statement=statement)
+    done = subprocess.run([sys.executable, "-c", code], timeout=60, check=False, capture_output=True, text=True)
+    assert (done.returncode, done.stdout) == (143, "cleaned up\n")
+    assert "an ordinary error" in done.stderr
+    assert "SystemExit" not in done.stderr
+
+
 @pytest.mark.slow
 def test_the_help_names_the_defaults() -> None:
     text = " ".join(penstock("queue", "create", "--help").stdout.split())
