@@ -36,7 +36,7 @@ from .lazy_commands import LazyCommands
 
 TERMINATED: Final = SIGNALLED + signal.SIGTERM
 BROKEN_PIPE: Final = SIGNALLED + getattr(signal, "SIGPIPE", 13)  # Windows has no SIGPIPE.
-REPEAT_S: Final = 0.05  # Seconds after which a SIGTERM that has only interrupted a finalizer is sent again.
+REPEAT_S: Final = 1.0  # Seconds for further finalizers to finish, before a SIGTERM that was lost in one is sent again.
 NOT_ON_WINDOWS: Final = ("fcntl", "pwd", "resource", "termios")  # Standard modules that Windows lacks.
 IMPORTED_OBJECTS: Final = 35_000  # About as many objects as the imports of a broker, a pool or a client create.
 # click 8.1 has no such exception and prints the help itself.
@@ -241,12 +241,11 @@ def _repeating_lost_signals(received: Sequence[int]) -> Iterator[None]:
     timers: list[threading.Timer] = []
 
     def repeat(ignored: sys.UnraisableHookArgs) -> None:
-        if not (received and isinstance(ignored.exc_value, SystemExit)):
-            usual(ignored)
-            return
-        # Without the delay, the handler would run within this hook, whose exceptions are ignored too.
-        timers.append(threading.Timer(REPEAT_S, os.kill, (os.getpid(), received[-1])))
-        timers[-1].start()
+        usual(ignored)
+        if received and isinstance(ignored.exc_value, SystemExit) and ignored.exc_value.code == TERMINATED:
+            # Without a delay, the handler would run within this hook, whose exceptions are ignored too.
+            timers.append(threading.Timer(REPEAT_S, os.kill, (os.getpid(), received[-1])))
+            timers[-1].start()
 
     sys.unraisablehook = repeat
     try:

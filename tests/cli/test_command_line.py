@@ -260,7 +260,7 @@ def test_a_terminated_command_exits_143_even_if_another_exception_replaced_the_e
 
 
 TERMINATED_IN_A_FINALIZER = """
-import signal, time, weakref
+import signal, sys, time, weakref
 from penstock.cli import main
 
 def terminate():
@@ -270,18 +270,18 @@ class Finalized:
     def __del__(self):
         terminate()
 
-class Faulty:
+class Exiting:
     def __del__(self):
-        raise ValueError("an ordinary error")
+        sys.exit(3)
 
 def run(arguments):
     try:
-        Faulty()
         {statement}
         time.sleep(20)
         print("went on")
     finally:
-        time.sleep(0.3)  # No further signal may interrupt the cleanup.
+        Exiting()
+        time.sleep(2 * main.REPEAT_S)  # No further signal may interrupt the cleanup.
         print("cleaned up")
 
 main.run = run
@@ -295,8 +295,7 @@ def test_sigterm_ends_a_command_even_if_it_arrives_in_a_finalizer(statement: str
     code = TERMINATED_IN_A_FINALIZER.format(statement=statement)
     done = subprocess.run([sys.executable, "-c", code], timeout=60, check=False, capture_output=True, text=True)
     assert (done.returncode, done.stdout) == (143, "cleaned up\n")
-    assert "an ordinary error" in done.stderr
-    assert "SystemExit" not in done.stderr
+    assert done.stderr.count("Exception ignored") == 2, "Python reports both finalizers"
 
 
 @pytest.mark.slow
