@@ -14,9 +14,10 @@ TROUBLES = (
     "in a list of errors without a retry",
     "in a failed batch",
     "beside a failure",
+    "in an outage beside a slow queue",
     "",
 )
-MISSING_QUEUE, LOSS, FAILED_LIST, FAILED_BATCH, FAILED_NEIGHBOUR, _ = TROUBLES
+MISSING_QUEUE, LOSS, FAILED_LIST, FAILED_BATCH, FAILED_NEIGHBOUR, SHARED_OUTAGE, _ = TROUBLES
 
 
 class Fate(NamedTuple):

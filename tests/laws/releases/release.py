@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from upgrade.old_release import RELEASES, ROOT, OldRelease
 
-from .comparison import FAILED_BATCH, FAILED_LIST, LOSS, MISSING_QUEUE
+from .comparison import FAILED_BATCH, FAILED_LIST, LOSS, MISSING_QUEUE, SHARED_OUTAGE
 
 # For each version, the choices that it has introduced, and what programs did before.
 INTRODUCED = {
@@ -34,6 +34,7 @@ class Intention(NamedTuple):
 LARGER_BATCHES = "batches grow sooner, so a failed call holds more jobs (decision 67)"
 NO_DROPS = "a service no longer gets past a refusal by dropping its outputs (decision 63)"
 NAMED_QUEUE = "a handler's NotFound counts, since its message may name the queue (decision 63)"
+FAIR_LEASES = "a fast queue no longer waits behind the leased jobs of a slow queue, so it goes on during an outage"
 # For each version, what its pools and clients do worse on purpose. Each entry needs an upgrade note in the changelog.
 INTENDED = {
     (0, 8, 0): {
@@ -42,7 +43,8 @@ INTENDED = {
         f"failures {FAILED_LIST}": Intention(LARGER_BATCHES, 0.25),
         f"reruns {LOSS}": Intention(NO_DROPS, 1),
         f"failures {MISSING_QUEUE}": Intention(NAMED_QUEUE, 0.25),
-    }
+    },
+    (0, 9, 0): {f"reruns {SHARED_OUTAGE}": Intention(FAIR_LEASES, 0.25)},
 }
 
 

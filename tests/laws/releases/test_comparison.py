@@ -4,7 +4,9 @@ import pytest
 
 from laws.command import make_parser, report_findings
 from laws.jobs.plan import draw_real
-from laws.releases.comparison import FAILED_BATCH, Fate, Finding, Outcome, find_regressions
+from laws.jobs.test_laws import Story
+from laws.releases.comparison import FAILED_BATCH, SHARED_OUTAGE, Fate, Finding, Outcome, find_regressions
+from laws.releases.player import find_troubles
 from laws.releases.release import find_intention
 
 GOOD, DEAD, TWICE, HIT = Fate(True, 1), Fate(False, 5), Fate(True, 2), Fate(True, 2, FAILED_BATCH)
@@ -43,6 +45,15 @@ def test_a_difference_is_intended_only_against_releases_before_its_own():
     assert "batches" in find_intention("reruns in a failed batch", (0, 7, 0)).reason
     assert not find_intention("reruns in a failed batch", (0, 8, 0))
     assert not find_intention("failures in a failed batch", (0, 7, 0))
+
+
+@pytest.mark.parametrize(("slow", "troubles"), [(12, {1: SHARED_OUTAGE}), (0, {})])
+def test_an_outage_is_a_trouble_only_for_the_jobs_that_meet_it_beside_a_slow_queue(slow, troubles):
+    story = Story(trouble="outage", slow=slow)
+    story.fail([1], 0, raised="ConnectionError")
+    story.fail([2], 1)
+    story.call([3], 2, 3)
+    assert find_troubles(story) == troubles
 
 
 def costing(*totals):
