@@ -15,9 +15,10 @@ TROUBLES = (
     "in a failed batch",
     "beside a failure",
     "in an outage beside a slow queue",
+    "in an outage",
     "",
 )
-MISSING_QUEUE, LOSS, FAILED_LIST, FAILED_BATCH, FAILED_NEIGHBOUR, SHARED_OUTAGE, _ = TROUBLES
+MISSING_QUEUE, LOSS, FAILED_LIST, FAILED_BATCH, FAILED_NEIGHBOUR, SHARED_OUTAGE, OUTAGE, _ = TROUBLES
 
 
 class Fate(NamedTuple):

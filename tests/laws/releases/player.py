@@ -29,7 +29,17 @@ from ..services import run as service_run
 from ..services.laws import forwarded
 from ..services.plan import FAULTS, INPUTS
 from ..stage import Setup, Stage
-from .comparison import FAILED_BATCH, FAILED_LIST, FAILED_NEIGHBOUR, LOSS, MISSING_QUEUE, SHARED_OUTAGE, Fate, Outcome
+from .comparison import (
+    FAILED_BATCH,
+    FAILED_LIST,
+    FAILED_NEIGHBOUR,
+    LOSS,
+    MISSING_QUEUE,
+    OUTAGE,
+    SHARED_OUTAGE,
+    Fate,
+    Outcome,
+)
 from .release import WORKING_TREE, Release
 
 
@@ -56,7 +66,7 @@ def play_jobs(setup: Setup, plan, directory: Path) -> Outcome:
 
 
 def find_troubles(history: History) -> dict[int, str]:
-    """Return the jobs that shared a failed call, lost their process, or met an outage beside a slow queue."""
+    """Return the jobs that shared a failed call, lost their process, or met an outage."""
     calls, troubles = history.calls.values(), {}
     failed = {call.pid for call in calls if call.end is None or call.raised in ("BrokenProcess", "Killed")}
     failed |= {call.pid for call in calls if history.pools[call.pool].state == "kill"}
@@ -66,8 +76,8 @@ def find_troubles(history: History) -> dict[int, str]:
                 troubles[job] = FAILED_BATCH
             elif call.pid in failed and call in history.calls_of[job][:-1]:
                 troubles[job] = FAILED_BATCH if history.plan.is_batch else FAILED_NEIGHBOUR
-            elif history.plan.slow and call.raised == "ConnectionError":
-                troubles[job] = SHARED_OUTAGE
+            elif call.raised == "ConnectionError":
+                troubles[job] = SHARED_OUTAGE if history.plan.slow else OUTAGE
     if history.plan.trouble == "fail_list" and history.plan.max_failures == 1:
         return dict.fromkeys(troubles, FAILED_LIST)
     return troubles

@@ -5,7 +5,7 @@ import pytest
 from laws.command import make_parser, report_findings
 from laws.jobs.plan import draw_real
 from laws.jobs.test_laws import Story
-from laws.releases.comparison import FAILED_BATCH, SHARED_OUTAGE, Fate, Finding, Outcome, find_regressions
+from laws.releases.comparison import FAILED_BATCH, OUTAGE, SHARED_OUTAGE, Fate, Finding, Outcome, find_regressions
 from laws.releases.player import find_troubles
 from laws.releases.release import find_intention
 
@@ -47,8 +47,8 @@ def test_a_difference_is_intended_only_against_releases_before_its_own():
     assert not find_intention("failures in a failed batch", (0, 7, 0))
 
 
-@pytest.mark.parametrize(("slow", "troubles"), [(12, {1: SHARED_OUTAGE}), (0, {})])
-def test_an_outage_is_a_trouble_only_for_the_jobs_that_meet_it_beside_a_slow_queue(slow, troubles):
+@pytest.mark.parametrize(("slow", "troubles"), [(12, {1: SHARED_OUTAGE}), (0, {1: OUTAGE})])
+def test_an_outage_is_a_trouble_only_for_the_jobs_that_meet_it(slow, troubles):
     story = Story(trouble="outage", slow=slow)
     story.fail([1], 0, raised="ConnectionError")
     story.fail([2], 1)
