@@ -55,6 +55,7 @@ def scenario() -> Iterator[Promise]:
                     _records_and_reruns(recorder, requests, Path(home))
                     _drain_pool(recorder, requests)
                     _report_failing_pool(recorder, requests)
+                    _plan_retries(recorder, requests)
             _study_directory(recorder, Path(home))
         if recorder.knows("login"):  # the first release had no users
             with daemons.PrivateDaemon("[security]\nauth = true\n", Path(home) / "secure") as daemon:
@@ -411,6 +412,16 @@ def _report_failing_pool(recorder: Recorder, requests: Requests) -> None:
         failure = {"host": "node1", "tasks": "missing", "started_ms": started_ms, "why": "the import has failed"}
         recorder.request(requests, "pool_failure", counted=False, **failure)
     recorder.request(requests, "status", counted=False)
+
+
+def _plan_retries(recorder: Recorder, requests: Requests) -> None:
+    """Ask what a retry of the dead job sums/5 would do, and whether the job is later than a term."""
+    for op, args in (
+        ("job_retry_plan", {"offset": 5}),
+        ("job_retry_dead_plan", {"limit": 10}),
+        ("job_status", {"offsets": [5], "term_ms": 0}),
+    ):
+        recorder.request(requests, op, counted=False, queue="sums", **args)
 
 
 def _study_directory(recorder: Recorder, home: Path) -> None:
