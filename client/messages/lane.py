@@ -74,7 +74,8 @@ class Lane:
         self._is_unlimited: bool | None = None  # None until the broker has been asked.
         self._alarm = Alarm(connection, self._advance)
         self._size, self._may_grow = connection.session.max_batch, False
-        self._pause_ms, self._warn_ms = PAUSE_MIN_MS, 0
+        self._pause_ms = PAUSE_MIN_MS
+        self._warn_ms = {WAITING: 0, CIRCULAR: 0}  # When each warning may be logged again.
         self._missing_ms: int | None = None  # Since when the refusals have been of a kind that needs an administrator.
 
     @property
@@ -283,10 +284,11 @@ class Lane:
         if self.is_full and self._inputs.reads(self.queue):
             for tracked in [*self._waiting]:
                 tracked.announce()
-        is_at_risk = self._waiting[0].is_bypassed
-        if now_ms >= self._warn_ms and (is_at_risk or self._pause_ms == PAUSE_MAX_MS):
-            self._warn_ms = now_ms + WARN_MS
-            log.warning(CIRCULAR if is_at_risk else WAITING, self.queue, error)
+        is_at_risk = any(each.is_bypassed for each in self._waiting)
+        warning = CIRCULAR if is_at_risk else WAITING
+        if now_ms >= self._warn_ms[warning] and (is_at_risk or self._pause_ms == PAUSE_MAX_MS):
+            self._warn_ms[warning] = now_ms + WARN_MS
+            log.warning(warning, self.queue, error)
 
     def _give_up_final(self, error: PenstockError, now_ms: int) -> None:
         if error.retryable or isinstance(error, errors.SessionExpired):

@@ -255,34 +255,59 @@ def test_an_ack_stands_if_it_follows_the_error_of_closing_a_producer(client, ser
     assert counts(client, queue) == (1, 0)
 
 
-def test_sends_into_the_own_full_queue_wait_at_the_limit(client, service, queue, prepare, monkeypatch, caplog):
+@pytest.mark.parametrize(
+    ("first_count", "acked", "warning"), [(2, 1, "raise the queue's limit"), (20, 0, "the acks after them wait")]
+)
+def test_sends_into_the_own_full_queue_wait_at_the_limit(
+    client, service, queue, prepare, monkeypatch, caplog, first_count, acked, warning
+):
+    # Two sends stay below the limit. Twenty cannot all be in flight, so they reach it however late the refusal comes.
     monkeypatch.setattr(backlog, "BYTES_MAX", 3_000)
     prepare(10)
     client.configure(queue, max_messages=10)
     producer = service.producer(queue, batch_max=1)
 
     def handle(message):
-        for _ in range(5 * (len(message.body) < 2)):
-            producer.send(message.body + b"+")
+        if message.offset < 10:
+            for _ in range(20 if message.offset else first_count):
+                producer.send(b"output")
         message.ack()
 
     with serving(service.consumer(queue), handle):
-        wait_until(lambda: "raise the queue's limit" in caplog.text, "the warning")
-        client.configure(queue, max_messages=100)
-        wait_until(lambda: counts(client, queue) == (60, 0), "both generations")
+        wait_until(lambda: warning in caplog.text, "the warning")
+        wait_until(lambda: counts(client, queue) == (acked, 0), "the acks before the limit")
+        client.configure(queue, max_messages=1_000)
+        wait_until(lambda: counts(client, queue) == (10 + first_count + 9 * 20, 0), "both generations")
     service.close()
 
 
-def test_the_loss_of_sends_into_the_own_full_queue_is_announced_and_counted(client, service, queue, prepare, caplog):
+@pytest.mark.parametrize("is_ack_late", [False, True])
+def test_the_loss_of_sends_into_the_own_full_queue_is_announced_and_counted(
+    client, service, queue, prepare, monkeypatch, caplog, is_ack_late
+):
+    monkeypatch.setattr(lane, "WARN_MS", 3_600_000)
     prepare(2)
     client.configure(queue, max_messages=2)
     producer, message = service.producer(queue), service.consumer(queue).receive(timeout=60)
     producer.send_many([b"a", b"b"])
+    if is_ack_late:
+        wait_until(lambda: "the acks after them wait" in caplog.text, "the first warning")
     message.ack().wait()
     wait_until(lambda: "are lost if the program ends" in caplog.text, "the warning")
     with pytest.raises(QueueFull):
         service.close()
     assert f"2 messages for {queue!r} are lost" in caplog.text
+
+
+def test_sends_at_risk_are_announced_behind_the_sends_for_a_message_in_hand(client, service, queue, prepare, caplog):
+    prepare(2)
+    client.configure(queue, max_messages=2)
+    producer, consumer = service.producer(queue), service.consumer(queue)
+    for _ in range(2):
+        message = consumer.receive(timeout=60)
+        producer.send_many([b"a", b"b"])
+    message.ack().wait()
+    wait_until(lambda: "are lost if the program ends" in caplog.text, "the warning")
 
 
 def test_a_service_can_send_into_its_own_full_queue(client, service, queue, prepare):
