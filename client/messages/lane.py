@@ -67,6 +67,7 @@ class Lane:
         self._backlog = Backlog()
         self.is_repeating = False
         self.is_full = False  # Whether the latest refusal was for a lack of room in the queue.
+        self._is_refused = False  # Whether it has met a refusal other than an expired session since it was empty.
         self._connection, self._inputs, self._append = connection, inputs, append
         self._waiting: deque[TrackedBatch] = deque()
         self._added = self._flying = 0
@@ -86,6 +87,10 @@ class Lane:
     def is_heavy(self) -> bool:
         return self._backlog.is_heavy
 
+    @property
+    def _may_be_stuck(self) -> bool:
+        return self.is_repeating and self._is_refused
+
     def add(self, tracked: TrackedBatch) -> None:
         tracked.number = self._added = self._added + 1
         self._waiting.append(tracked)
@@ -99,13 +104,14 @@ class Lane:
     def let_leave(self, deadline: Deadline) -> Steps[None]:
         """Wait until the waiting batches have left, and raise their error after an outage. Call this without the lock.
 
-        A refusal ends the wait, because the caller may be the only one who can make room.
+        A refusal ends the wait, because the caller may be the only one who can make room. An expired session does
+        not end it, because the next session takes the batches.
         """
         with self._connection.lock:
-            if self.is_repeating or not self._waiting:
+            if self._may_be_stuck or not self._waiting:
                 return
             last = self._waiting[-1]
-        yield Wait(lambda: self.is_repeating or last not in self._waiting, deadline.left_s)
+        yield Wait(lambda: self._may_be_stuck or last not in self._waiting, deadline.left_s)
         if isinstance(error := last.batch.error, OUTAGES):
             raise type(error)(error.message, "earlier messages were still waiting, so this request was not sent")
 
@@ -155,7 +161,7 @@ class Lane:
         if not self._flying:
             self._is_barred = False
             if not self._waiting:
-                self.is_repeating = self.is_full = False
+                self.is_repeating = self.is_full = self._is_refused = False
                 self._size, self._pause_ms, self._missing_ms = self._connection.session.max_batch, PAUSE_MIN_MS, None
         self._advance()
 
@@ -195,6 +201,7 @@ class Lane:
         room = fullness.most - fullness.held if fullness is not None and fullness.unit == MESSAGES else None
         size, self._may_grow = count // 2 if room is None else room, room is not None
         is_taken = isinstance(error, errors.AlreadyExists)
+        self._is_refused |= not isinstance(error, errors.SessionExpired)
         if self._is_unlimited and not is_taken:
             self._is_unlimited = None  # The queue may have got a limit.
         if len(group) > 1 and (is_hopeless or fullness):

@@ -43,6 +43,11 @@ def test_a_transaction_that_meets_a_full_queue_leaves_no_gap():
     check(draw(9200014))
 
 
+@pytest.mark.parametrize("marker", ["submit", "transaction"])
+def test_nothing_overtakes_the_batches_that_wait_when_a_session_expires(marker):
+    check(draw(65926948, marker=marker))
+
+
 @pytest.mark.parametrize("style", CHOICES["style"])
 @pytest.mark.parametrize("parts", DELICATE, ids=lambda parts: "-".join(map(str, parts.values())))
 def test_a_delicate_service_obeys_the_laws(parts, style):
