@@ -145,6 +145,8 @@ class HeldAcks:
 
     def carry_out(self, run: list[Hold]) -> None:
         """Pass one completion, or the acks of consecutive messages, to the sender."""
+        for each in run:
+            each.outputs.note_ack()
         hold = run[0]
         if hold.atomic is not None and hold.results:
             hold.delivery.unsettle(hold.first)

@@ -69,23 +69,31 @@ class Outputs:
     `caller` is the task that acks. If it was started for this receive, `origin` is its origin.
     """
 
-    __slots__ = ("caller", "origin", "shares", "since", "until")
+    __slots__ = ("_passed", "caller", "origin", "shares", "since", "until")
 
     def __init__(self, shares: list[Share], since: int, until: int) -> None:
         self.shares, self.since, self.until = shares, since, until
         self.caller: Caller | None = None
         self.origin: object = None
+        self._passed: tuple[TrackedBatch, ...] = ()  # The unanswered batches that the ack does not wait for.
 
     def find_pending(self, receiver: Receiver) -> TrackedBatch | None:
         """Return a batch that the ack of this consumer still has to wait for, or None."""
+        passed = []
         for share in self.shares:
             tracked = share.tracked
             if tracked.batch.done or (tracked.parts and tracked.find_part(share.between(self.since, self.until)[-1])):
                 continue
             if not (tracked.lane.is_full and tracked.lane.queue in receiver.queues):
                 return tracked
-            tracked.is_bypassed = True  # The ack goes ahead, because only acks can make room.
+            passed.append(tracked)  # The ack goes ahead, because only acks can make room.
+        self._passed = tuple(passed)
         return None
+
+    def note_ack(self) -> None:
+        """Note that the ack is being sent, so that only this process has the batches that it has not waited for."""
+        for tracked in self._passed:
+            tracked.is_bypassed = True
 
     def find_refusals(self) -> Iterator[Refusal]:
         """Yield the final refusals. A taken id does not count, because that message is stored already."""

@@ -66,6 +66,7 @@ class TransactedMessages:
             if not refusal.is_told:
                 refusal.mark_told()
                 raise refusal.error
+        outputs.note_ack()
 
     def settle(self) -> None:
         """Mark the messages as settled just before the transaction is sent.

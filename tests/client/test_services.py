@@ -297,6 +297,7 @@ def test_the_loss_of_sends_into_the_own_full_queue_is_announced_and_counted(
     with pytest.raises(QueueFull):
         service.close()
     assert f"2 messages for {queue!r} are lost" in caplog.text
+    assert caplog.text.count("are lost if the program ends") == 1
 
 
 def test_sends_at_risk_are_announced_behind_the_sends_for_a_message_in_hand(client, service, queue, prepare, caplog):
@@ -308,6 +309,29 @@ def test_sends_at_risk_are_announced_behind_the_sends_for_a_message_in_hand(clie
         producer.send_many([b"a", b"b"])
     message.ack().wait()
     wait_until(lambda: "are lost if the program ends" in caplog.text, "the warning")
+
+
+@pytest.mark.parametrize("gets_room", [False, True])
+def test_no_loss_is_announced_while_another_full_queue_holds_the_ack(
+    client, service, queue, prepare, caplog, gets_room
+):
+    out = prepare(2, max_messages=1)
+    client.configure(queue, max_messages=2)
+    client.producer(out).send(b"0").wait()
+    message = service.consumer(queue).receive(timeout=60)
+    service.producer(out).send(b"1")
+    service.producer(queue).send_many([b"a", b"b"])
+    message.ack()
+    wait_until(lambda: f"messages for {queue!r}" in caplog.text, "a warning")
+    assert "are lost" not in caplog.text
+    if gets_room:
+        assert drain(client, out, 2) == [0, 1]
+        wait_until(lambda: "are lost if the program ends" in caplog.text, "the warning after the ack")
+    else:
+        with pytest.raises(QueueFull):
+            service.close()
+        assert counts(client, queue) == (0, 0)
+        assert "are lost" not in caplog.text
 
 
 def test_a_service_can_send_into_its_own_full_queue(client, service, queue, prepare):
