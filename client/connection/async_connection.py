@@ -49,7 +49,7 @@ class AsyncConnection(BaseConnection):
         self._soon: asyncio.Handle | None = None  # the scheduled call of `_turn`
         self._timer: asyncio.TimerHandle | None = None
         self._timer_ms = 0  # when `_timer` fires
-        self._turned_ms = 0  # when the last turn began
+        self._turned_ms = 0  # when the last turn began, or a task yielded for the next one
         self._io_loop.before_close = self._unwatch
         # Without this, garbage-collecting an unclosed client would hang on the ZeroMQ context's open sockets.
         weakref.finalize(self, _release, self._io_loop.context_share, self._polled).atexit = False
@@ -91,12 +91,17 @@ class AsyncConnection(BaseConnection):
     def request_turn(self) -> bool:
         """Schedule a turn if one is overdue, and return whether the caller should let the event loop run.
 
-        Only the turn itself resets the time, so that gathered callers all yield and keep their order.
+        This does not reset the time, so that gathered callers all yield and keep their order.
         """
         if self.now_ms() - self._turned_ms < STARVED_MS or asyncio.get_running_loop() is not self._loop:
             return False
         self._turn_soon()
         return True
+
+    def note_yield(self) -> None:
+        """Note that the caller lets a scheduled turn run, so that an idle time does not make other tasks yield too."""
+        if self._soon is not None:
+            self._turned_ms = self.now_ms()
 
     def check_loop(self) -> None:
         if asyncio.get_running_loop() is not self._loop:

@@ -70,7 +70,10 @@ def _with_room(
         receipt = method(self, *args, **kwargs)
         if self._batcher.is_crowded or (self._batcher.parked and not self._has_room()):
             await self._run(self._room())
-        elif self._batcher.open is None or self._connection.request_turn():  # Let the event loop write to the socket.
+        elif self._batcher.open is None:  # A batch was just sent, so let the event loop write it to the socket.
+            self._connection.note_yield()
+            await asyncio.sleep(0)
+        elif self._connection.request_turn():
             await asyncio.sleep(0)
         return receipt
 

@@ -48,6 +48,10 @@ def test_nothing_overtakes_the_batches_that_wait_when_a_session_expires(marker):
     check(draw(65926948, marker=marker))
 
 
+def test_gathered_tasks_that_have_slept_keep_their_sends_together():
+    check(draw(65928073))
+
+
 @pytest.mark.parametrize("style", CHOICES["style"])
 @pytest.mark.parametrize("parts", DELICATE, ids=lambda parts: "-".join(map(str, parts.values())))
 def test_a_delicate_service_obeys_the_laws(parts, style):
