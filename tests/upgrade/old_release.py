@@ -27,7 +27,7 @@ RELEASES: Final = {
     SIXTH: "6d580c194c14c5db36c9bfaeb4a3b99b8cc9b65f",
     SEVENTH: "9718c5c74846cbb3faf5e81add9b185d53360402",
     EIGHTH: "e97ad128424668fb648d28aa2b87b5c5138b22ab",
-    NINTH: "c42673f9cd89f9d66a838d1974d7f7ba6fdca57d",
+    NINTH: "0fcf15a43cbe3707f466006f45e190f65f3585d7",
 }
 # Use this for "the release before the working tree's version", and a name from above for one particular release.
 LAST = [version for version in RELEASES if version != penstock.__version__][-1]
