@@ -300,6 +300,18 @@ def test_the_loss_of_sends_into_the_own_full_queue_is_announced_and_counted(
     assert caplog.text.count("are lost if the program ends") == 1
 
 
+def test_the_loss_of_sends_is_announced_if_a_transaction_has_acked_their_input(client, service, queue, prepare, caplog):
+    prepare(2)
+    client.configure(queue, max_messages=2)
+    producer, message = service.producer(queue), service.consumer(queue).receive(timeout=60)
+    producer.send_many([b"a", b"b"])
+    commit(service, message)
+    wait_until(lambda: "are lost if the program ends" in caplog.text, "the warning")
+    with pytest.raises(QueueFull):
+        service.close()
+    assert f"2 messages for {queue!r} are lost" in caplog.text
+
+
 def test_sends_at_risk_are_announced_behind_the_sends_for_a_message_in_hand(client, service, queue, prepare, caplog):
     prepare(2)
     client.configure(queue, max_messages=2)
