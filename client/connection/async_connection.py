@@ -99,7 +99,7 @@ class AsyncConnection(BaseConnection):
         return True
 
     def note_yield(self) -> None:
-        """Note that the caller lets a scheduled turn run, so that an idle time does not make other tasks yield too."""
+        """Count a scheduled turn as done because the caller is about to yield. Other tasks then need not yield."""
         if self._soon is not None:
             self._turned_ms = self.now_ms()
 

@@ -67,7 +67,7 @@ class Lane:
         self._backlog = Backlog()
         self.is_repeating = False
         self.is_full = False  # Whether the latest refusal was for a lack of room in the queue.
-        self._is_refused = False  # Whether it has met a refusal other than an expired session since it was empty.
+        self._is_refused = False  # Whether a refusal, other than an expired session, came since the lane was idle.
         self._connection, self._inputs, self._append = connection, inputs, append
         self._waiting: deque[TrackedBatch] = deque()
         self._added = self._flying = 0
