@@ -19,6 +19,7 @@ from .....cli.local.first_process import leave_process_one
 from .....cli.main import main
 from .....client import Client, set_default_client
 from .....client.process_client import defaults
+from .....common import own_main
 from .....common.errors import PenstockError
 from .....compute.loading.task_module import imported_with
 from .....compute.tasks.task import Task
@@ -38,6 +39,10 @@ class Command(BaseCommand):
         parser.parse_args = partial(_parse, parser)
         parser.add_argument("--endpoint", action="append", help="Address of the broker, or of one of its nodes.")
         return parser  # type: ignore[no-any-return]
+
+    def run_from_argv(self, argv: list[str]) -> None:
+        own_main.is_pool_command = True  # With `call_command`, a restart would run the caller's program again.
+        super().run_from_argv(argv)
 
     def handle(self, *arguments: str, **options: Any) -> None:
         for word in arguments:

@@ -1,0 +1,69 @@
+"""Notices that another release of Penstock was installed. A process that starts from then on would not fit its pool."""
+
+from __future__ import annotations
+
+import math
+import re
+import time
+from pathlib import Path
+from typing import Final
+
+from ...capture.code.modules import stamp_of
+from ...protocol import version
+
+POLL_S: Final = 0.05
+INSTALL_S: Final = 60.0  # How long a pool waits for pip to finish.
+
+
+class Installation:
+    """The release of Penstock on the disk. Only its version counts, so that edits in a checkout restart no pool.
+
+    `release` is that version, or "" while Penstock's files are missing.
+    """
+
+    def __init__(self, version_file: str = version.__file__) -> None:
+        self.release = version.VERSION
+        self._file = version_file
+        self._stamp: object = None
+        self._poll_s = math.inf
+        self._replaced_s: float | None = None
+
+    def watch(self) -> None:
+        """Start to look at the disk, unless Penstock runs without its source files."""
+        if self._file.endswith(".py") and Path(self._file).is_file():
+            self._poll_s = 0.0
+
+    def is_replaced(self) -> bool:
+        """Return whether the disk has had another release, or none. That stays true until `forget_if_restored`."""
+        if (now_s := time.monotonic()) >= self._poll_s:
+            self._poll_s = now_s + POLL_S
+            self._read_release()
+            if self.release != version.VERSION and self._replaced_s is None:
+                self._replaced_s = now_s
+        return self._replaced_s is not None
+
+    def is_changing(self) -> bool:
+        """Return whether an installer has removed Penstock and may still put a release in its place."""
+        return not self.release and self._replaced_s is not None and time.monotonic() < self._replaced_s + INSTALL_S
+
+    def forget_if_restored(self) -> None:
+        """Forget the replacement if the running release is on the disk again, as after `pip install --force`."""
+        if self.release == version.VERSION:
+            self._replaced_s = None
+
+    def _read_release(self) -> None:
+        stamp = stamp_of(self._file)
+        if stamp == self._stamp:
+            return
+        try:
+            source = Path(self._file).read_bytes()
+        except FileNotFoundError:
+            source = b""
+        except OSError:  # For example, the pool has run out of file descriptors.
+            return
+        match = re.search(rb'^VERSION\b[^=]*= "([^"]+)"', source, re.MULTILINE)
+        self.release = match[1].decode(errors="replace") if match else ""
+        self._stamp = stamp
+
+
+installation: Final = Installation()

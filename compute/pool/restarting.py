@@ -1,0 +1,209 @@
+"""Restarts a pool: for `pool restart`, for `--reload`, and after an upgrade of Penstock.
+
+A separate process first imports the new code. If that succeeds, the pool lets its running jobs finish, and re-executes
+itself with exactly the code that was tried. So a further edit in the meantime cannot break the restart.
+See docs/internals/decisions/0072-deploys.md.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import os
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn
+
+from ...capture.code.modules import Source
+from ...common.working_directory import WorkingDirectory
+from ..loading.pool_code import VARIABLE as CODE_VARIABLE
+from ..loading.task_module import skipped
+from .installation import INSTALL_S
+
+if TYPE_CHECKING:
+    from .config import PoolConfig
+    from .supervisor import Supervisor
+
+log = logging.getLogger("penstock")
+
+# These two connect a pool with its successor, which may be of another release. So their formats must stay.
+HANDOVER_VARIABLE: Final = "PENSTOCK_POOL_HANDOVER"
+_CHECK: Final = f"from {__package__}.reloading import check; check()"
+
+BROKER_WAIT_S: Final = 86_400.0  # A restarted pool waits this long for its broker, which may be upgraded meanwhile.
+IMPORT_S: Final = 600.0  # A trial import fails if it takes longer.
+INSTALL_POLL_S: Final = 2.0
+ERROR_MAX: Final = 1_000  # The most characters of an error that a report may have.
+
+
+class Answer(NamedTuple):
+    """The `number` of the latest request for a restart that a pool has tried, and the `error`, which may be ""."""
+
+    number: int = 0
+    error: str = ""
+
+
+class _TriedCode(NamedTuple):
+    """The packed code that a trial has imported, and the directory without links in which it ran."""
+
+    code: bytes
+    directory: str
+
+
+class Restarter:
+    """Tries a pool's new code, and replaces the pool's process. Create it before the tasks are imported.
+
+    `config` is the configuration with what an earlier process of this pool has handed over.
+    """
+
+    def __init__(self, config: PoolConfig) -> None:
+        handover = json.loads(os.environ.pop(HANDOVER_VARIABLE, "{}"))
+        self.config = replace(config, **handover.get("config", {}))
+        self.answer = Answer(handover.get("request", 0))
+        directory = WorkingDirectory.find()
+        self._directory = directory._replace(name=handover.get("directory", directory.name))
+        self._environment = dict(os.environ)
+        self._supervisor: Supervisor | None = None
+        self._tried: _TriedCode | None = None
+        self._trying = threading.Lock()  # `--reload` and `pool restart` take turns.
+        self._trial: subprocess.Popen[bytes] | None = None
+        self._thread: threading.Thread | None = None
+
+    def start(self, supervisor: Supervisor) -> None:
+        """Accept requests from now on, and let them restart this supervisor."""
+        self._supervisor = supervisor
+
+    def stop(self) -> None:
+        """Accept no more requests, and end a running trial."""
+        self._supervisor = None
+        while not self._trying.acquire(timeout=0.05):
+            if self._trial is not None:
+                self._trial.kill()
+        self._trying.release()
+
+    def request(self, number: int, on_answer: Callable[[], None]) -> None:
+        """Try the code on the disk in a thread, and restart the pool if it imports. Then call `on_answer`.
+
+        The request is ignored while an earlier one is in progress, whose code may be older. The client repeats it.
+        """
+        supervisor = self._supervisor
+        is_trying = self._thread is not None and self._thread.is_alive()
+        if supervisor is None or supervisor.is_leaving or is_trying or number == self.answer.number:
+            return
+        self._thread = threading.Thread(
+            target=self._answer, args=(number, supervisor, on_answer), name="penstock restart", daemon=True
+        )
+        self._thread.start()
+
+    def _answer(self, number: int, supervisor: Supervisor, on_answer: Callable[[], None]) -> None:
+        target = self._directory.resolve()
+        moved = (Source(self._directory.move(path, target), text) for path, text in supervisor.source_files.in_use)
+        error = self.try_code([source.path for source in moved if source.read_again() != source])
+        if error is None:
+            return
+        self.answer = Answer(number, error[-ERROR_MAX:])
+        if error:
+            log.error("the new code does not work, so the old code goes on running: %s", error)
+        else:
+            log.info("`penstock pool restart` was run: restarting once the running jobs have finished")
+            supervisor.restart()
+        on_answer()
+
+    def try_code(self, edited: Sequence[str]) -> str | None:
+        """Import the code on the disk, and keep it for `execute`. Return the error, "", or None if the pool stops.
+
+        The `edited` files are compiled even if no task imports them at once.
+        """
+        with self._trying:
+            supervisor = self._supervisor
+            if supervisor is None:
+                return None
+            error = self._run_trial(edited, supervisor.ranks)
+            return None if self._supervisor is None else error
+
+    def await_installation(self, ranks: int) -> str:
+        """Wait until the newly installed Penstock imports the pool's code. Return the last error, or ""."""
+        deadline_s = time.monotonic() + INSTALL_S
+        while True:
+            time.sleep(INSTALL_POLL_S)  # pip may still be writing the files that come after the version.
+            error = self._run_trial([], ranks)
+            if not error or time.monotonic() > deadline_s:
+                return error
+
+    def execute(self, ranks: int, ends: float | None) -> NoReturn:
+        """Replace this process with a pool that has the same command line and runs the tried code.
+
+        `ranks` and the Unix time `ends` override the command line. Raises OSError if the new release has gone.
+        """
+        assert self._tried is not None
+        code, target = self._tried
+        settings: dict[str, Any] = {"ranks": ranks, "timeout_s": BROKER_WAIT_S}
+        if ends is not None:
+            settings["ends"] = ends
+        request = 0 if self.answer.error else self.answer.number
+        handover = {"config": settings, "request": request, "directory": self._directory.name}
+
+        command = [self._directory.move_program(sys.executable, target), *sys.orig_argv[1:]]
+        script = len(sys.orig_argv) - len(sys.argv)
+        if script > 0:
+            command[script] = self._directory.move_program(command[script], target)
+
+        with tempfile.TemporaryFile() as file:
+            file.write(code)
+            file.seek(0)
+            os.set_inheritable(file.fileno(), True)
+            variables = {CODE_VARIABLE: str(file.fileno()), HANDOVER_VARIABLE: json.dumps(handover)}
+            os.chdir(target)
+            logging.shutdown()
+            os.execve(command[0], command, self._make_environment(target) | variables)
+
+    def _make_environment(self, target: str) -> dict[str, str]:
+        return self._environment | self._directory.move_variables(self._environment, target)
+
+    def _run_trial(self, edited: Sequence[str], ranks: int) -> str:
+        """Import the code in a separate process, and store it if that works. Return the error, or ""."""
+        target = self._directory.resolve()
+        python = self._directory.move_program(sys.executable, target)
+        search_path = [self._directory.move(path, target) for path in sys.path]
+        fields = self.config.to_fields() | {"ranks": ranks}
+        try:
+            with tempfile.NamedTemporaryFile() as code_file:
+                arguments = [os.getpid(), code_file.name, search_path, edited, [*skipped], fields]
+                command = [python, "-P", "-c", _CHECK, json.dumps(arguments, default=str)]
+                error = self._run_process(command, target, self._make_environment(target) | self.config.env)
+                code = code_file.read()
+        except OSError as failure:  # For example, the directory is missing.
+            return str(failure)
+        if error:
+            return error
+        if not code:
+            return "the import has ended the process"
+        self._tried = _TriedCode(code, target)
+        return ""
+
+    def _run_process(self, command: list[str], directory: str, environment: Mapping[str, str]) -> str:
+        """Run the process of a trial. Return the end of what it has printed if it fails, and otherwise ""."""
+        with tempfile.TemporaryFile() as stderr:
+            self._trial = trial = subprocess.Popen(
+                command,
+                cwd=directory,
+                env=environment,
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.DEVNULL,
+                stderr=stderr,
+                start_new_session=True,
+            )
+            try:
+                if trial.wait(IMPORT_S) == 0:
+                    return ""
+            except subprocess.TimeoutExpired:
+                trial.kill()
+                trial.wait()
+                return f"the import has not finished within {IMPORT_S:g} s"
+            stderr.seek(0)
+            return stderr.read()[-4_000:].decode(errors="replace").strip() or f"exit code {trial.returncode}"
