@@ -19,14 +19,14 @@ import signal
 import sys
 import threading
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, redirect_stderr
 from types import FrameType
 from typing import Final, NoReturn, TextIO
 
 import click
 
 from ..common.errors import PenstockError
-from ..common.own_main import run_main
+from ..common.own_main import StartOver, run_main
 from ..protocol.version import VERSION
 from .common import output
 from .common.exit_codes import INTERRUPTED, OK, SIGNALLED, USAGE, PipeClosed, Refused, exit_code, print_error
@@ -188,7 +188,7 @@ def run(arguments: Sequence[str] | None = None) -> int:
         _drop_output(sys.stdout)
         return BROKEN_PIPE
     except (PenstockError, OSError) as error:
-        print_error(error, _json_asked(arguments))
+        _print_last_error(error, arguments)
         return exit_code(error)
     except ModuleNotFoundError as error:
         if error.name not in NOT_ON_WINDOWS:
@@ -196,7 +196,7 @@ def run(arguments: Sequence[str] | None = None) -> int:
         away = Refused(
             "Windows lacks what this command needs", "run it in WSL 2 or on a Linux host, and connect with --endpoint"
         )
-        print_error(away, _json_asked(arguments))
+        _print_last_error(away, arguments)
         return exit_code(away)
     return code if isinstance(code, int) else OK
 
@@ -230,8 +230,17 @@ def _main(arguments: Sequence[str] | None) -> int:
         # Code that the signal interrupts, such as the import of a C module, may turn SystemExit into another exception.
         if ended and not isinstance(error, SystemExit):
             sys.exit(TERMINATED)
+        if _is_printed_at_exit(error):
+            sys.stderr = _choose_error_stream(arguments)
         raise
     return TERMINATED if ended else code
+
+
+def _is_printed_at_exit(error: BaseException) -> bool:
+    """Return whether Python will print a traceback or a message for an exception that leaves the command."""
+    if isinstance(error, SystemExit):
+        return not isinstance(error.code, int | None)
+    return not isinstance(error, StartOver)
 
 
 @contextmanager
@@ -285,7 +294,22 @@ def _print_usage_error(error: click.ClickException, arguments: Sequence[str] | N
         message = error.message  # Omit click's own suggestion, because our hint replaces it.
     if context is not None:
         hint = hint or arguments_hint(error, context)
-    print_error(UsageError(message, hint or f"see {path} --help"), _json_asked(arguments))
+    _print_last_error(UsageError(message, hint or f"see {path} --help"), arguments)
+
+
+def _print_last_error(error: Exception, arguments: Sequence[str] | None) -> None:
+    """Print the error that ends the command."""
+    with redirect_stderr(_choose_error_stream(arguments)):
+        print_error(error, _json_asked(arguments))
+
+
+def _choose_error_stream(arguments: Sequence[str] | None) -> TextIO:
+    """Return stderr, or a stream that marks lines as errors if stderr is the journal of a broker or a pool."""
+    if "JOURNAL_STREAM" not in os.environ or _json_asked(arguments):
+        return sys.stderr
+    from .common.journal import choose_error_stream  # Imported late to keep startup fast.
+
+    return choose_error_stream(sys.argv[1:] if arguments is None else arguments)
 
 
 class UsageError(PenstockError):

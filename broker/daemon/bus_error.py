@@ -9,12 +9,15 @@ from __future__ import annotations
 
 import ctypes
 import faulthandler
+import logging
 import os
 import signal
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from ...common.stderr_log import add_priority, is_journal
 from ..storage.data_folder import make_room
 from ..storage.disk_reserve import is_full
 
@@ -29,10 +32,9 @@ def explaining_bus_errors(folder: Path) -> Iterator[None]:
         install(number, None)  # Restore the default action, which ends the process.
         try:
             if is_full(folder):
-                text = f"error: the broker stopped: the disk of {folder} is full\nhint: {make_room(folder)}\n"
-                os.write(2, os.fsencode(text))
+                _write_error(f"error: the broker stopped: the disk of {folder} is full\nhint: {make_room(folder)}\n")
                 os._exit(1)  # LMDB is in the middle of a call, so the store cannot be closed.
-            os.write(2, b"Fatal Python error: Bus error\n\n")
+            _write_error("Fatal Python error: Bus error\n\n")
             faulthandler.dump_traceback(2)
         finally:
             signal.raise_signal(number)
@@ -43,3 +45,10 @@ def explaining_bus_errors(folder: Path) -> Iterator[None]:
         yield
     finally:
         install(signal.SIGBUS, before)
+
+
+def _write_error(text: str) -> None:
+    """Write to stderr without a buffer, since the process is about to end."""
+    if is_journal(sys.stderr):
+        text = add_priority(text, logging.ERROR)
+    os.write(2, os.fsencode(text))
