@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ...common.errors import InvalidArgument, PenstockError, PermissionDenied
+from ...common.errors import InvalidArgument, NotFound, PenstockError, PermissionDenied
 from ..common import output
 from ..common.exit_codes import FAILED, OK
 from ..common.options import Command, Options
@@ -103,18 +103,18 @@ def health(options: Options, ready: bool, is_all: bool) -> int:
     If the broker has users, --ready and --all need a login or a token with the `monitor` role.
     """
     from ...client.login.keys import resolve  # Imported late to keep startup fast.
-    from ..common.health import answers, attention, problems, report
+    from ..common.health import attention, problems, report
     from .cluster import look
 
-    # Fail early on an invalid option, so that it is not reported as an unhealthy broker.
-    resolve(options.endpoint or None, options.user, None, None, 0)
-    found = attention(options, look(options)) if is_all else problems(options) if ready else answers(options)
+    if ready or is_all:
+        # Fail early on an invalid option, so that it is not reported as an unhealthy broker.
+        resolve(options.endpoint or None, options.user, None, None, 0)
     if is_all:
-        found += _undelivered(options, is_patient=True)
-    elif not ready and not found:
-        with suppress(PenstockError):  # The broker answers, and a restart would not help, so these are only warnings.
-            for line in _undelivered(options, is_patient=False):
-                output.warn(line, options.json)
+        found = attention(options, look(options)) + _undelivered(options, is_patient=True)
+    elif ready:
+        found = problems(options)
+    else:
+        found = _check_answer(options)
     if options.json:
         output.print_json(report(found))
     else:
@@ -122,6 +122,28 @@ def health(options: Options, ready: bool, is_all: bool) -> int:
         if not found and not is_all and sys.stdout.isatty():
             output.note("This is about one broker; --all also looks at queues, pools, schedules and the other nodes.")
     return FAILED if found else OK
+
+
+def _check_answer(options: Options) -> list[str]:
+    """Return the reason why the broker does not answer, or an empty list. An unusable login is only a warning."""
+    from ...client.login.keys import endpoints_despite_login, resolve  # Imported late to keep startup fast.
+    from ..common.health import answers, answers_without_login
+
+    try:
+        resolve(options.endpoint or None, options.user, None, None, 0)
+    except (InvalidArgument, NotFound) as error:
+        endpoints = endpoints_despite_login(options.endpoint) if options.user is None else None
+        if endpoints is None:  # An invalid option must not be reported as an unhealthy broker.
+            raise
+        output.warn(f"the stored login is not used: {error}", options.json)
+        return answers_without_login(endpoints, options.patience)
+
+    found = answers(options)
+    if not found:
+        with suppress(PenstockError):  # The broker answers, and a restart would not help, so these are only warnings.
+            for line in _undelivered(options, is_patient=False):
+                output.warn(line, options.json)
+    return found
 
 
 def _undelivered(options: Options, is_patient: bool) -> list[str]:

@@ -7,12 +7,14 @@ the reasons if not.
 from __future__ import annotations
 
 import json
+import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
 from ...client import alerts
+from ...client.connection.credentials import mechanism_of
 from ...client.health import READY_S, REFUSES_RESULTS, problems_in
 from ...common.errors import Closed, LimitReached, NoQuorum, NotFound, PenstockError, PermissionDenied, Unauthenticated
 from . import output
@@ -30,6 +32,7 @@ ASKED_MAX: Final = 50  # The most queues or jobs for which one health check requ
 # least 20,000 messages.
 LONG_BACKLOG: Final = 10_000
 NEWEST_MAX: Final = 100  # The number of recent jobs to read from a full queue, to find out who submitted them.
+POLL_S: Final = 0.1  # Seconds between attempts to reach a node without a login.
 
 OK, UNAVAILABLE = "200 OK", "503 Service Unavailable"
 
@@ -47,6 +50,16 @@ def answers(options: Options) -> list[str]:
         pass  # A node that refuses the login, or has too many clients, is still answering.
     except Closed as error:
         return [error.message]
+    return []
+
+
+def answers_without_login(endpoints: Sequence[str], timeout_s: float) -> list[str]:
+    """Return the reason why no node starts a handshake, or an empty list. Without a login, a node says no more."""
+    deadline_s = time.monotonic() + timeout_s
+    while not any(map(mechanism_of, endpoints)):
+        if time.monotonic() >= deadline_s:
+            return [f"no broker answers at {', '.join(endpoints)} within {timeout_s:g} s"]
+        time.sleep(POLL_S)
     return []
 
 

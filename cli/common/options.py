@@ -31,6 +31,7 @@ from .repeated_options import settle_repeats
 
 if TYPE_CHECKING:
     from ...client import Client
+    from ...client.login.contexts import Contexts
 
 DEFAULT_ENDPOINT: Final = "tcp://127.0.0.1:7470"
 DEMO_TASKS: Final = "penstock.compute.forecast"  # The task module that a pool uses by default.
@@ -254,11 +255,19 @@ def _unknown_host(endpoints: Sequence[str]) -> str:
     return ""
 
 
-def _other_logins(endpoints: Sequence[str]) -> str:
-    """Return a hint if there are stored logins but none is current, as after a logout. Otherwise return ""."""
+def _load_logins() -> Contexts:
+    """Return the stored logins for a hint. An unusable file counts as empty, so that it does not hide the error."""
     from ...client.login import contexts  # Imported late to keep startup fast.
 
-    known = contexts.load()
+    try:
+        return contexts.load()
+    except InvalidArgument:
+        return contexts.Contexts()
+
+
+def _other_logins(endpoints: Sequence[str]) -> str:
+    """Return a hint if there are stored logins but none is current, as after a logout. Otherwise return ""."""
+    known = _load_logins()
     if known.current or not known.tokens or [*endpoints] != [DEFAULT_ENDPOINT]:
         return ""
     return (
@@ -268,11 +277,9 @@ def _other_logins(endpoints: Sequence[str]) -> str:
 
 def _moved(endpoints: Sequence[str]) -> str:
     """Return a hint that the broker may have moved if the endpoints came from a login or token. Otherwise return ""."""
-    from ...client.login import contexts  # Imported late to keep startup fast.
-
     if os.environ.get("PENSTOCK_TOKEN") or os.environ.get("PENSTOCK_TOKEN_FILE"):
         return MOVED + "set PENSTOCK_ENDPOINT to that address, and keep the token"
-    if not any(token.address.nodes.keys() & {*endpoints} for token in contexts.load().tokens.values()):
+    if not any(token.address.nodes.keys() & {*endpoints} for token in _load_logins().tokens.values()):
         return ""
     return MOVED + "penstock login ADDRESS"
 

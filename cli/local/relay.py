@@ -57,8 +57,16 @@ def relay(options: Options, folder: str | None) -> None:
 
 def _endpoints(options: Options, folder: str | None) -> Sequence[str]:
     """Return the endpoints of the broker to relay to. Raise Closed if no broker is running in `folder`."""
+    from ...client.login.keys import endpoints_despite_login  # Imported late to keep startup fast.
+
     if folder is None:
-        found: Sequence[str] = options.endpoints
+        try:
+            found: Sequence[str] = options.endpoints
+        except InvalidArgument:  # The client has a login of its own, so the relay needs only the endpoints.
+            endpoints = endpoints_despite_login(()) if options.user is None else None
+            if endpoints is None:
+                raise
+            found = tuple(endpoints)
         # An SSH endpoint may point back to this machine, which would start relays endlessly.
         if any(map(is_ssh, found)):
             host = socket.gethostname()

@@ -53,13 +53,27 @@ def path() -> Path:
 
 def load() -> Contexts:
     """Read contexts.toml. Raises InvalidArgument if it is damaged, unreadable, or readable by other users."""
+    return _read(must_be_private=True)
+
+
+def read_endpoints() -> list[str]:
+    """Return the endpoints of the current login, or an empty list if there is no current login.
+
+    Endpoints are not secret, so other users may be able to read the file. Raises InvalidArgument or NotFound.
+    """
+    known = _read(must_be_private=False)
+    name = os.environ.get("PENSTOCK_CONTEXT") or known.current
+    return [*known.token(name).address.nodes] if name else []
+
+
+def _read(must_be_private: bool) -> Contexts:
     try:
         file = path()
     except InvalidArgument:
         return Contexts()
     try:
         with file.open("rb") as opened:
-            if mode := mode_if_open(os.fstat(opened.fileno())):
+            if must_be_private and (mode := mode_if_open(os.fstat(opened.fileno()))):
                 raise InvalidArgument(
                     f"{file} can be read by others (mode {mode})",
                     f"chmod 600 {file}; log in again if somebody may have read it",

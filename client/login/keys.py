@@ -16,7 +16,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Any
 
-from ...common.errors import Closed, InvalidArgument, Unauthenticated
+from ...common.errors import Closed, InvalidArgument, NotFound, Unauthenticated
 from ...common.sockets.curve import new_keys, raw
 from ...common.text.decoding import read_text
 from ...common.text.endpoints import EXAMPLE, read_all
@@ -166,7 +166,7 @@ def resolve(
     elif user is not None:
         found = _login_of(user, endpoints, address)
     else:
-        found = _found(address)
+        found = _found(endpoints, address)
     if address is not None and (found is None or found.token.address.realm != address.realm):
         raise InvalidArgument("this address needs a user", f"{NO_KEY}; or log in first: penstock login ADDRESS")
     if found is None:
@@ -283,7 +283,7 @@ def _login_of(user: str, endpoints: list[str], address: Address | None) -> Crede
     )
 
 
-def _found(address: Address | None) -> Credentials | None:
+def _found(endpoints: list[str], address: Address | None) -> Credentials | None:
     """Return the credentials from the environment or from contexts.toml, or None if there are none."""
     text, source = os.environ.get("PENSTOCK_TOKEN"), "the token in PENSTOCK_TOKEN"
     if not text and (file := os.environ.get("PENSTOCK_TOKEN_FILE")):
@@ -296,6 +296,48 @@ def _found(address: Address | None) -> Credentials | None:
             ) from error
     if text:
         return Credentials.of(Token.parse(text), source)
+    try:
+        return _find_stored_login(address)
+    except (InvalidArgument, NotFound) as error:
+        is_misspelt = isinstance(error, NotFound) and bool(os.environ.get("PENSTOCK_CONTEXT"))
+        if is_misspelt or address is not None or _needs_stored_login(endpoints):
+            raise
+        return None
+
+
+def _needs_stored_login(endpoints: list[str]) -> bool:
+    """Return whether a connection to `endpoints` depends on the stored login, which cannot be used."""
+    try:
+        login_endpoints = contexts.read_endpoints()
+    except (InvalidArgument, NotFound):
+        if not endpoints:  # Only the login could say which broker is meant.
+            return True
+        login_endpoints = []
+    # A node that the login lists must prove its identity, even if it claims to have no users.
+    is_broker_of_login = any(not endpoints or endpoint in endpoints for endpoint in login_endpoints)
+    return is_broker_of_login or "CURVE" in map(mechanism_of, endpoints or [DEFAULT_ENDPOINT])
+
+
+def endpoints_despite_login(endpoint: Sequence[str]) -> list[str] | None:
+    """Return the endpoints for a command that needs no login, if the stored login cannot be used.
+
+    Returns None if the stored login is fine, or if a token takes its place. Raises InvalidArgument or NotFound if
+    `endpoint` is invalid, or if it is empty and the stored login does not reveal its broker.
+    """
+    if os.environ.get("PENSTOCK_TOKEN") or os.environ.get("PENSTOCK_TOKEN_FILE"):
+        return None
+    endpoints, address = _read(endpoint or None, "endpoint")
+    try:
+        _find_stored_login(address)
+    except (InvalidArgument, NotFound):
+        if address is not None:
+            return [*address.nodes]
+        return endpoints or contexts.read_endpoints() or [DEFAULT_ENDPOINT]
+    return None
+
+
+def _find_stored_login(address: Address | None) -> Credentials | None:
+    """Return the current login, or the login for `address`. Raises InvalidArgument or NotFound."""
     known = contexts.load()
     name = os.environ.get("PENSTOCK_CONTEXT") or known.current
     if address is not None and (name not in known.tokens or known.tokens[name].address.realm != address.realm):
@@ -317,7 +359,8 @@ def remember(connection: BaseConnection) -> None:
     known, before = session.known_nodes, credentials.token.address
     if known.members_index > before.members_index and (before.members_index >= 0 or session.endpoint in known.listed):
         # The condition above keeps a one-time tunnel endpoint from being saved.
-        _update(credentials, address=known_address(connection))
+        with contextlib.suppress(OSError):  # If the file is read-only, the next connection learns the nodes again.
+            _update(credentials, address=known_address(connection))
     if credentials.token.is_login and not session.read_only:
         connection.timers.append(Renewal(connection, credentials))
         with connection.lock:
