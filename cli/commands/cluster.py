@@ -20,7 +20,7 @@ from ...protocol.users.addresses import ADDRESS_FILE
 from ..common import output
 from ..common.exit_codes import NO_PRIMARY, OK, Refused
 from ..common.health import warn_of_risk
-from ..common.options import CommandGroup, Options, confirm
+from ..common.options import PATIENCE_S, CommandGroup, Options, confirm
 from ..common.told import told
 from .daemon import config_option, data_option, of_existing_data
 
@@ -33,6 +33,7 @@ NODE_COLUMNS: Final = ("node", "role", "term", "applied", "lag", "lag_bytes", "h
 SNAPSHOT_COLUMNS: Final = ("node", "applied", "floor", "entries", "freed_bytes", "ms")
 LOOK_S: Final = 1.0  # Seconds to wait for a single node, which may be down.
 MEET_S, POLL_S = 3.0, 0.1  # Seconds to wait for a new node to connect, and seconds between checks.
+CATCH_UP_S: Final = 0.5  # A replica has caught up if it is at most this many seconds behind the primary.
 SNAPSHOT_S: Final = 60.0  # Seconds to wait for a node to write a checkpoint.
 
 
@@ -54,8 +55,9 @@ def cluster() -> None:
 
 
 @cluster.command()
+@click.option("--wait", is_flag=True, help="First wait until all nodes are connected and have caught up.")
 @click.pass_obj
-def status(options: Options) -> int:
+def status(options: Options, wait: bool) -> int:
     """Show the nodes, the primary and each replica's lag.
 
     Columns: node, role, endpoint, match (the node's last log entry), lag (log entries it is missing), lag_bytes,
@@ -65,8 +67,11 @@ def status(options: Options) -> int:
 
     Prints a warning if losing one more node would stop the broker. With --json, `spare` is the number of nodes that can
     still be lost.
+
+    Use --wait between the restarts of two nodes. It waits until each node has all changes that the primary had half a
+    second earlier. If that takes longer than --timeout, the exit code is 6.
     """
-    info = look(options)
+    info = _wait_for_nodes(options) if wait else look(options)
     members = [_member_row(info, member) for member in info.members]
     if options.json:
         output.print_json({**output.jsonable(info), "spare": info.majority.spare, "members": members})
@@ -80,6 +85,55 @@ def status(options: Options) -> int:
         return NO_PRIMARY
     warn_of_risk(info)
     return OK
+
+
+def _wait_for_nodes(options: Options) -> ClusterInfo:
+    """Return the primary's view once all nodes have caught up. Raise Timeout after --timeout."""
+    started_s = time.monotonic()
+    look_options = replace(options, timeout=min(options.patience, PATIENCE_S))
+    reported = ""
+    while True:
+        try:
+            earlier = look(look_options)
+            time.sleep(CATCH_UP_S)
+            info = look(look_options)
+        except (Closed, NoQuorum, Timeout) as error:  # The only node that this command knows may be restarting.
+            obstacle = error.message
+            time.sleep(POLL_S)
+        else:
+            obstacle = _find_obstacle(earlier, info)
+            if not obstacle:
+                return info
+
+        if options.timeout is not None and time.monotonic() - started_s >= options.timeout:
+            raise Timeout(
+                f"the nodes have not caught up within {options.timeout:g} s: {obstacle}",
+                "do not stop another node yet; `penstock cluster status` shows the lag",
+            )
+        if obstacle != reported and not options.json:
+            output.note(f"Waiting, because {obstacle}.")
+            reported = obstacle
+
+
+def _find_obstacle(earlier: ClusterInfo, info: ClusterInfo) -> str:
+    """Return why some node lacks changes that the primary had in the `earlier` view, or "" if all nodes have them.
+
+    Under load, a replica always lacks the very latest changes, so a lag of 0 would be too much to wait for.
+    """
+    if info.role != "primary":
+        return "no primary answers"
+    if earlier.role != "primary" or earlier.term != info.term:
+        return "the primary is new"
+    last_entry = max(member.match or 0 for member in earlier.members)
+    for member in info.members:
+        if not member.connected:
+            return f"node {member.node} is not connected"
+        if member.match is not None and member.match < last_entry:
+            return f"node {member.node} is behind"
+        # The primary remembers how far a node was, so only a new answer proves that the node works.
+        if member.match is None or member.heard_ms is None or member.heard_ms > CATCH_UP_S * 1000:
+            return f"node {member.node} does not answer"
+    return ""
 
 
 @cluster.command()

@@ -216,7 +216,8 @@ def address(options: Options, config: str | None, data: str | None) -> None:
         text = file.read_text(encoding="utf-8").strip()
     elif config is not None or data is not None:
         raise NotFound(
-            f"{data_folder(settings)} has no address", "the broker has no users, or has not been started yet"
+            f"{data_folder(settings)} has no address",
+            "the broker has no users, or has not been started yet, or its cluster has not formed yet",
         )
     else:
         credentials = resolve(list(options.endpoint) or None, options.user, None, None, 0)[1]

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import sys
+import time
 from collections.abc import Sequence
 from contextlib import ExitStack
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -17,10 +19,11 @@ from ..common.leaving import Belongings, hand_over
 from ..common.options import CommandGroup, Options, confirm, duration
 from ..common.other_words import earlier
 from ..common.passwords import ask_password, change_own, needs_present, stdin_option
-from ..local.node_folder import node_token
+from ..local.node_folder import ENDPOINT_FILE, has_daemon, node_token
 from .daemon import config_option, data_folder, data_option, of_existing_data
 
 if TYPE_CHECKING:
+    from ...broker.config import Config
     from ...client import Client
     from ...client.types.users import RoleInfo, TokenInfo, UserInfo
 
@@ -28,6 +31,7 @@ USER_COLUMNS = ("name", "roles", "disabled")
 ROLE_COLUMNS = ("name", "grants", "built_in")
 TOKEN_COLUMNS = ("user", "name", "scope", "created", "expires", "issuer", "fingerprint")
 FIRST_TOKEN = "first"  # The name of a new user's token when passwords are disabled.
+POLL_S = 0.05  # Seconds between checks whether a new cluster has formed.
 
 name_argument = click.argument("name")
 yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
@@ -178,11 +182,51 @@ def _as_node(options: Options, config: str | None, data: str | None) -> Any:
     from ...client import connect
 
     source, settings = of_existing_data(config, data)
-    folder = data_folder(settings)
-    token = node_token(folder, key_path(settings, source))
+    _wait_for_first_user(options, settings)
+    token = node_token(data_folder(settings), key_path(settings, source))
     if token is None:
-        raise NotFound(f"the node of {folder} has no users", "start it first, with [security] auth = true")
+        raise _explain_missing_users(settings)
     return connect([*token.address.nodes], token=str(token), retry_for=options.patience)
+
+
+def _wait_for_first_user(options: Options, settings: Config) -> None:
+    """Give a new cluster time to elect a primary, which creates the first user. The node then writes its address."""
+    folder = Path(settings.node.data)
+    if (folder / ADDRESS_FILE).exists():
+        return
+    # Without --timeout, a node that does not run gets its error at once.
+    may_start_soon = settings.has_users and options.timeout is not None
+    if may_start_soon or _runs_with_logins(settings):
+        deadline_s = time.monotonic() + options.patience
+        while not (folder / ADDRESS_FILE).exists() and time.monotonic() < deadline_s:
+            time.sleep(POLL_S)
+
+
+def _runs_with_logins(settings: Config) -> bool:
+    """Return whether the node runs and requires logins. It may have other settings, if only --data was given."""
+    from ...client.connection.credentials import mechanism_of  # Imported late to keep startup fast.
+
+    folder = Path(settings.node.data)
+    if not has_daemon(folder):
+        return False
+    try:
+        endpoints = (folder / ENDPOINT_FILE).read_text().split()
+    except FileNotFoundError:  # The node does not listen yet.
+        return settings.has_users
+    return settings.has_users or "CURVE" in map(mechanism_of, endpoints)
+
+
+def _explain_missing_users(settings: Config) -> NotFound:
+    """Return the error for a node that has not written its address."""
+    folder = Path(settings.node.data)
+    is_in_cluster = settings.has_users and len(settings.cluster.peers) > 1
+    if is_in_cluster or _runs_with_logins(settings):
+        return NotFound(
+            f"the cluster has not formed yet, so the node of {folder} has no users",
+            "start all nodes and try again, or wait for them with --timeout 1m; "
+            "if they all run, their logs say why they cannot connect",
+        )
+    return NotFound(f"the node of {folder} has no users", "start it first, with [security] auth = true")
 
 
 @user.command()
@@ -422,7 +466,8 @@ def add_token(
     cannot have more rights or a longer lifetime than the issuing token, and are revoked with it.
 
     If no admin can log in, run this command on a node's machine, as the owner of the data directory, with the node's
-    --config or --data. The command then authenticates with the node's key.
+    --config or --data. The command then authenticates with the node's key. If a new cluster has not formed yet, the
+    command waits for 5 seconds, or for --timeout.
 
     \b
     Examples:
