@@ -41,9 +41,10 @@ def load(path: str | Path) -> Config:
     try:
         text = read_text(path)
     except OSError as error:
-        raise InvalidArgument(
-            f"cannot read the configuration {path}: {error.strerror}", "give the path of a daemon.toml with --config"
-        ) from error
+        hint = "give the path of a daemon.toml with --config"
+        if isinstance(error, PermissionError):
+            hint = f"run the command as the file's owner, or give {_name_user()} access with chown or chgrp"
+        raise InvalidArgument(f"cannot read the configuration {path}: {error.strerror}", hint) from error
     return parse(text, str(path))
 
 
@@ -368,5 +369,14 @@ def find_default() -> str | None:
     except FileNotFoundError:
         return None
     except PermissionError as error:
-        why = "this user cannot enter the working directory to look for daemon.toml, so run `cd /` first"
+        why = (
+            f"{_name_user()} cannot enter the working directory to look for daemon.toml. If the configuration is "
+            "there, as in a container, give this user access with chown or chgrp. Otherwise run `cd /` first. The "
+            "directory is"
+        )
         raise PermissionError(error.errno, why, os.getcwd()) from None
+
+
+def _name_user() -> str:
+    """Name this process's user by number, because a container's host does not know the user's name."""
+    return f"the user {os.geteuid()}" if hasattr(os, "geteuid") else "this user"

@@ -2,12 +2,13 @@
 # configurations in this directory, start the nodes, and log in:
 #
 #   mkdir cluster
-#   podman run --rm -v ./cluster:/etc/penstock:U penstock:0.9.0 init . --nodes node-1,node-2,node-3
+#   podman run --rm -v ./cluster:/etc/penstock:U,z penstock:0.9.0 init . --nodes node-1,node-2,node-3
 #   podman compose up -d
-#   podman compose exec -T node-1 penstock token add me --of admin | podman compose exec -T node-1 penstock login -
+#   podman compose exec -T node-1 penstock token add me --of admin --timeout 1m \
+#     | podman compose exec -T node-1 penstock login -
 #   podman compose exec node-1 penstock node list
 #
-# Docker has no option :U, so run `sudo chown 7470 cluster` instead.
+# Docker has no option :U, so leave it out, and first run `sudo chown 7470 cluster`.
 x-node: &node
   image: penstock:0.9.0
   restart: unless-stopped
@@ -17,13 +18,13 @@ x-node: &node
 services:
   node-1:
     <<: *node
-    volumes: ["./cluster/node-1:/etc/penstock:ro", "data-1:/var/lib/penstock"]
+    volumes: ["./cluster/node-1:/etc/penstock:ro,z", "data-1:/var/lib/penstock"]
   node-2:
     <<: *node
-    volumes: ["./cluster/node-2:/etc/penstock:ro", "data-2:/var/lib/penstock"]
+    volumes: ["./cluster/node-2:/etc/penstock:ro,z", "data-2:/var/lib/penstock"]
   node-3:
     <<: *node
-    volumes: ["./cluster/node-3:/etc/penstock:ro", "data-3:/var/lib/penstock"]
+    volumes: ["./cluster/node-3:/etc/penstock:ro,z", "data-3:/var/lib/penstock"]
 
 volumes:
   data-1:
