@@ -27,7 +27,7 @@ from ...common.errors import Interrupted, InvalidArgument, NotFound, PenstockErr
 from ...compute.tasks.current_job import current_job, mark_returned, running_call
 from ...compute.tasks.parameters import Parameters, signature_of
 from ...compute.tasks.result_error import unsendable
-from ...compute.tasks.retry_later import OtherVersion
+from ...compute.tasks.retry_later import OtherVersion, mark_refusal
 from ...compute.tasks.task import Task as PoolTask
 from ...compute.tasks.task_mistakes import QUEUE
 from ...protocol.job_status import JobStatus
@@ -241,6 +241,7 @@ def _run(task: Any, body: dict[str, Any]) -> dict[str, Any]:
         _check_call(task, body["args"], body["kwargs"])
     except TypeError as error:
         refusal = InvalidArgument(str(error))
+        mark_refusal(refusal, task.module_path)
         raise (OtherVersion(refusal) if body["about"] else refusal) from None
     assert running is not None
     assert running.first_metadata is not None

@@ -48,7 +48,9 @@ from .bad_hosts import BadHosts
 from .gathering import Gathering
 from .leasing import Leasing, Source, bounds_of
 from .limit_checks import check_waiting
+from .other_versions import OtherVersions
 from .pool_reports import PoolReports
+from .refusals import Refusals
 from .turn_context import REPLY_BYTES_MAX, Delivery, TurnContext
 from .wait_queues import Key, Waiter, WaitQueues
 
@@ -98,8 +100,10 @@ class BlockingRequests:
         # The sources of each session's latest pull. They show which jobs a pool takes while it is too busy to pull.
         self._latest: dict[int, tuple[Source, ...]] = {}
         self.pools = PoolReports()
-        self.bad_hosts = BadHosts(context, self.pools, self._latest)
-        self._leasing = Leasing(context, paused, self.bad_hosts)
+        refusals = Refusals()
+        self.bad_hosts = BadHosts(context, self.pools, self._latest, refusals)
+        self.other_versions = OtherVersions(context, refusals, self.bad_hosts)
+        self._leasing = Leasing(context, paused, self.bad_hosts, self.other_versions)
 
     # -- pulls --------------------------------------------------------------------------------------------------------
 
@@ -210,6 +214,11 @@ class BlockingRequests:
         hosts = sorted({it.host for it in map(state.pools.current, drained) if it})
         busy_ranks = self.pools.count_if_all_busy(pools.keys() - drained)
         return Consumers(present, granted_ms, window, drained=hosts, busy_ranks=busy_ranks)
+
+    def explain_withholding(self, name: str, offset: int) -> str:
+        """Return a sentence if a waiting job is left to certain pools, or else ""."""
+        queue = self.context.state.queue(name)
+        return self.bad_hosts.explain(queue, offset) or self.other_versions.explain(queue, offset)
 
     def count_consumers(self, name: str, only: str | None, pools: Collection[int]) -> int:
         """Count the sessions that wait for, hold, or recently held messages of a queue or topic, and those in `pools`.
@@ -502,6 +511,7 @@ class BlockingRequests:
         """Remove all waiting requests, and return the connection and sequence number of each."""
         self._latest.clear()
         self.bad_hosts.scores.clear()
+        self.other_versions.clear()
         return [(waiter.route, waiter.sequence) for waiter in self.waiting.drain()]
 
     def _end(self, waiter: Waiter) -> None:

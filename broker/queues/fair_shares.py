@@ -109,6 +109,11 @@ class FairShares:
         """Return the user or tenant of an unfinished job."""
         return next(self._keys(offset, offset + 1))[0]
 
+    def find_tenant(self, first: int, end: int) -> tuple[Tenant, int]:
+        """Return the tenant of the unfinished job `first`, and an offset, at most `end`, up to which jobs share it."""
+        key, _, stop = next(self._keys(first, end))
+        return self.tenants[key], stop
+
     def _keys(self, first: int, end: int) -> Iterator[tuple[Key, int, int]]:
         queue = self._queue
         if queue.options.fair_by == BY_USER:

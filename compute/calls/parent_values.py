@@ -132,7 +132,7 @@ def for_task(
     parents, found = _parents_of(arguments, headers, False, origin), {}
     for name, value in arguments.items():
         if contains(value, ParentValue):
-            is_rebuilt = signature is not None and signature._hint_of(name) is not None
+            is_rebuilt = signature is not None and signature.conversion_of(name) is not None
             found[name] = replaced(value, ParentValue, partial(parents.value, is_rebuilt=is_rebuilt))
     return found if signature is None or not signature.converts else signature.from_plain(found, is_json=False)
 

@@ -15,9 +15,10 @@ from __future__ import annotations
 import logging
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any
 
-from ...client import Consumer
+from ...client import Consumer, Message
 from ...client.connection.base_connection import BaseConnection
 from ...client.large.parts import has_values
 from ...client.messages import at_exit
@@ -137,8 +138,21 @@ class KeepingSender(AckSender):
             self._offer_in(0)
         elif self.connection.session.id is None:  # The next session has to reclaim the lease first.
             self._hold(settlement)
+        elif "refused" in settlement.args:
+            on_reply = partial(self._refusal_answered, settlement)
+            self.connection.ask(KeptRequest(settlement.op, settlement.request_args(), then=on_reply))
         else:
             super()._send(settlement)
+
+    def _refusal_answered(self, settlement: Settlement, request: Request) -> None:
+        if isinstance(request.error, InvalidArgument) and not self._is_abandoned:
+            # A broker before 0.10.0 knows no refusals. The next primary may be newer, so this is not remembered.
+            settlement.args = {name: value for name, value in settlement.args.items() if name != "refused"}
+            self._send(settlement)
+            return
+        if request.error is None and "dead" not in request.body:  # The broker has left the jobs to other pools.
+            settlement.root.op = "release"
+        self._answered(settlement, request.error)
 
     def _answered(self, settlement: Settlement, error: PenstockError | None) -> None:
         if self._is_abandoned:
@@ -345,6 +359,12 @@ class PoolConsumer(Consumer):
         with self._lock:
             self._ack_sender.gathers = gathers
             self._ack_sender.push_if_due()
+
+    def refuse(self, message: Message, op: str, args: Mapping[str, Any]) -> Settlement:
+        """Reject or release a job, and return the settlement. Its `op` becomes "release" if the job is handed on."""
+        settlement = self._settle(op, [message], args)._settlements[0]
+        assert isinstance(settlement, Settlement)
+        return settlement
 
     def report_start(self, delivery: Delivery, runs: Sequence[RunFields]) -> None:
         """Tell the broker that the jobs of these runs have started. After a refusal, they still show as leased."""
