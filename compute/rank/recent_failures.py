@@ -71,7 +71,7 @@ class RecentFailures:
             if has_succeeded and before > self._survived.get(task, 0):
                 self._note_survival(task, before)
             for at, fault in faults:
-                if fault.is_of_task:
+                if fault.is_of_task and fault.refused_names is None:  # A task that has not run breaks nothing.
                     failure = identify_failure(jobs[at], fault) if len(jobs) == len(outcomes) else None
                     self._noted.append(_Noted(failure, not has_succeeded))
                     self.count += 1
