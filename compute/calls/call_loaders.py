@@ -13,12 +13,13 @@ from types import FunctionType, ModuleType
 from typing import Any, Final
 
 from ...client.jobs.functions import PYTHON, appendix_of, other_python
-from ...common.errors import PenstockError
+from ...common.errors import InvalidArgument, PenstockError
 from ...protocol import values
-from ...protocol.headers import AS_TASK, FROM_PARENTS, REUSE, without_suffix
+from ...protocol.headers import AS_TASK, FROM_PARENTS, FUNCTION, REUSE, without_suffix
 from ...protocol.large_values import is_stub
 from ..tasks.current_job import Running, running_call
 from ..tasks.job_metadata import Headers
+from ..tasks.retry_later import mark_refusal
 from ..tasks.signature import Signature
 from ..tasks.task import Task
 from .blocks import NUMBERS, Call, run_block
@@ -90,15 +91,25 @@ def named_loader(find: Callable[[str], Callable[..., Any]]) -> Callable[..., Loa
         function: str, args: Sequence[Any] = (), kwargs: Mapping[str, Any] | None = None, final: bool = False,
         block: bool = False,
     ) -> LoadedCall:  # fmt: skip
-        programs.meet(function.partition(":")[0])
-        found, running, encoder, kwargs = find(function), running_call(), encoder_of_calls(False), kwargs or {}
+        module = function.partition(":")[0]
+        programs.meet(module)
+        # A bundle brings its code along, so all pools have the same version of it.
+        package = module.partition(".")[0] if programs.entered is None else ""
+        try:
+            found = find(function)
+        except InvalidArgument as error:
+            if package:
+                mark_refusal(error, FUNCTION, [package])
+            raise
+        running, encoder, kwargs = running_call(), encoder_of_calls(False), kwargs or {}
         if running is not None and REUSE in running.headers:
             from .reuse_check import mark_other_code  # imported here because few pools need it
 
             mark_other_code(found)
         programs.compare_state()
         if not block:
-            return LoadedCall(found, *_with_parents(args, kwargs, may_unpickle=False), encoder, finals=(final,))
+            args, kwargs = _with_parents(args, kwargs, may_unpickle=False)
+            return LoadedCall(found, args, kwargs, encoder, finals=(final,), named_package=package)
         bound = values.pack([args[:-1], kwargs])
 
         def load(item: bytes) -> Call:  # Each call gets a copy of a partial's arguments.

@@ -361,7 +361,7 @@ class PoolConsumer(Consumer):
             self._ack_sender.push_if_due()
 
     def refuse(self, message: Message, op: str, args: Mapping[str, Any]) -> Settlement:
-        """Reject or release a job, and return the settlement. Its `op` becomes "release" if the job is handed on."""
+        """Settle a refused job, and return the settlement. Its `op` becomes "release" if the job is handed on."""
         settlement = self._settle(op, [message], args)._settlements[0]
         assert isinstance(settlement, Settlement)
         return settlement

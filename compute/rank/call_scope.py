@@ -10,7 +10,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ...common.errors import Interrupted
-from ...protocol.headers import RECORDED, STUDY
+from ...protocol.headers import FUNCTION, RECORDED, STUDY
 from ...protocol.large_values import InPieces
 from ...protocol.values import pack_small
 from ..calls.call_loaders import Loader
@@ -21,11 +21,12 @@ from ..calls.programs import programs
 from ..calls.recorded_calls import recorded_call
 from ..calls.results import sendable
 from ..protocol.frames import Fault
-from ..protocol.job_errors import as_shared
+from ..protocol.job_errors import as_shared, trace_of_user
 from ..tasks.current_job import Running, mark_returned, running_call
 from ..tasks.ending import Killed
 from ..tasks.forks import end_child, generation
 from ..tasks.result_error import check_batch
+from ..tasks.retry_later import mark_refusal
 
 if TYPE_CHECKING:
     from ..calls.call_record import RecordedCall
@@ -151,6 +152,8 @@ class CallScope:
     def _failure(self, call: LoadedCall, error: BaseException, index: int, job: Running) -> BaseException:
         """Return the exception with which the job at this index fails, so that its submitter gets `error`."""
         call.encoder.note(error, job)
+        if call.named_package and _has_refused_arguments(call.function, error):
+            mark_refusal(error, FUNCTION, [call.named_package])
         if not call.is_final(index):
             return error
         failure = FinalError()
@@ -214,3 +217,8 @@ class CallScope:
     def _store_record(self) -> None:
         if self._recorded and self._record and self._is_sent and not self._call.encoder.is_pickled:
             self._recorded.store(self._record)
+
+
+def _has_refused_arguments(function: Callable[..., Any], error: BaseException) -> bool:
+    """Return whether Python has raised `error` because the arguments do not fit, so that the function has not run."""
+    return type(error) is TypeError and inspect.isfunction(function) and trace_of_user(error) is None

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import typing
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
+from ...client.jobs.functions import EVERYTHING
 from ...client.values.rebuilding import hints_of
 from ...client.values.type_checks import words_of
 from ...protocol.outlines import ANY_NAME, Parameter, compute_digest, format_opaque_outline, format_outline
@@ -30,6 +31,17 @@ def outline_task(task: Task[..., Any], sources: Mapping[str, Source], code_versi
     if signature.takes_any or not checks_names:
         # Such a function may check its arguments by itself, as the wrapper of a Django task does.
         parameters.append(Parameter(ANY_NAME, True, compute_digest(code_version)))
+    return format_outline(parameters)
+
+
+def outline_functions(allowed: Collection[str], sources: Mapping[str, Source]) -> str:
+    """Return the outline of the task that calls functions by name. Its parameters are the allowed packages."""
+    parameters = []
+    for package in {name.partition(".")[0] for name in allowed}:
+        modules = sorted(name for name in allowed if name.partition(".")[0] == package)
+        texts = [source.text for name, source in sorted(sources.items()) if name.partition(".")[0] == package]
+        name = ANY_NAME if package == EVERYTHING else package
+        parameters.append(Parameter(name, True, compute_digest(repr((modules, texts)))))
     return format_outline(parameters)
 
 

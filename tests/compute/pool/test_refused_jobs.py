@@ -98,3 +98,25 @@ def test_a_job_with_a_parent_or_with_a_new_field_of_a_class_is_handed_on(desk):
     (desk.directory / "new/go").touch()
     assert [job.result(60) for job in jobs] == [5, 1]
     assert "has failed" not in log.read_text()
+
+
+def test_calls_by_name_reach_the_pool_that_has_their_function_and_its_parameters(desk):
+    old_code = HEAD + "def report(month): return month\ndef add(first, second): return first + second\n"
+    desk.write("old/reports.py", old_code)
+    desk.write("new/reports.py", old_code.replace("(month)", f"(month{PARAMETER})") + "def added(): return 7")
+    desk.pool("--tasks=reports", "--allow=reports", "--grace=0s", cwd="new")
+    desk.client.submit(desk.queue, {}, task="block")
+    wait_until((desk.directory / "new/blocked").exists, "the long job has started")
+    desk.pool("--allow=reports", cwd="old")
+
+    program = """
+        import pathlib, penstock, reports
+
+        with penstock.Executor(queue=QUEUE) as executor:
+            futures = [executor.submit(reports.report, 3, "USD"), executor.submit(reports.added)]
+            # An error inside the function does not wait for the busy pool.
+            assert "unsupported operand" in str(executor.submit(reports.add, 1, "a").exception(60))
+            pathlib.Path("go").touch()
+            assert [future.result(60) for future in futures] == [3, 7]
+    """
+    desk.python(program, "new/submit.py")
