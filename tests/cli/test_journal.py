@@ -18,6 +18,13 @@ from penstock.cli.main import main
 daemon.configured = lambda *arguments: {fault}
 main()
 """
+FULL_DISK = """
+import pathlib, signal
+from penstock.broker.daemon import bus_error
+bus_error.is_full = lambda folder: True
+with bus_error.explaining_bus_errors(pathlib.Path()):
+    signal.raise_signal(signal.SIGBUS)
+"""
 
 
 def name_stream(file):
@@ -108,3 +115,10 @@ def test_the_error_of_a_supervised_broker_is_an_error_in_the_journal(tmp_path):
     assert code != 0
     assert any(line.startswith("<3>error: ") and "no/such" in line for line in lines), lines
     assert all(line.startswith("<") for line in lines), lines
+
+
+@pytest.mark.long
+def test_a_bus_error_on_a_full_disk_is_an_error_in_the_journal(tmp_path):
+    code, lines = read_journal(tmp_path, sys.executable, "-P", "-c", FULL_DISK)
+    assert code == 1
+    assert [line.partition(":")[0] for line in lines] == ["<3>error", "<3>hint"]

@@ -1,5 +1,8 @@
 """A stored login that cannot be used stops only the commands that need it."""
 
+import errno
+from unittest.mock import MagicMock
+
 import pytest
 
 import penstock
@@ -7,7 +10,9 @@ from penstock.cli.common.options import Options
 from penstock.cli.local.ports import ReservedPorts
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.cli.local.relay import _endpoints
+from penstock.client.connection.credentials import Credentials
 from penstock.client.login import contexts
+from penstock.client.login.keys import remember
 from penstock.common.errors import InvalidArgument
 from penstock.common.sockets.curve import new_keys
 from penstock.protocol.users.addresses import Address, Token
@@ -87,6 +92,18 @@ def test_a_command_that_needs_the_login_says_what_is_wrong_with_it(here: Here, s
     done = here(*command.split(), "--endpoint", secured)
     assert done.returncode == 2
     assert "chmod 600" in done.stderr
+
+
+def test_a_connection_that_learns_new_nodes_survives_a_read_only_login(nobody, monkeypatch):
+    store_login(nobody, "open")
+    contexts.path().chmod(0o600)
+    credentials = Credentials.of(contexts.load().token("lab"), context="lab")
+    connection = MagicMock(credentials=credentials)
+    connection.session.known_nodes.members_index = 7
+    connection.session.known_nodes.keys = credentials.token.address.nodes
+    monkeypatch.setattr(contexts, "write_durably", MagicMock(side_effect=OSError(errno.EROFS, "Read-only")))
+    remember(connection)
+    contexts.write_durably.assert_called_once()
 
 
 def test_an_invalid_option_is_still_an_error(here: Here, nobody):
