@@ -68,6 +68,10 @@ def test_one_login_and_one_volume_serve_each_recipe_of_the_page_in_turn(engine):
     assert engine.type("podman exec penstock id -u") == "7470\n"
     assert engine.type(SUBMIT) == "9\n"
     assert engine.type("find app conf -readable -o -prune -false", user=STRANGER) == ""
+    engine.add_file("squares.py", SQUARES.replace("x * x", "x + x"))
+    engine.type("cp squares.py app")
+    engine.type(find_inline_command("penstock pool restart"))
+    assert engine.type(SUBMIT) == "6\n"
     remove_container(engine)
 
     engine.add_file("app/squares.py", SQUARES.replace("x * x", "-x * x"))
