@@ -12,10 +12,9 @@ from functools import lru_cache
 from typing import Final, NamedTuple
 from zlib import crc32
 
-from .limits import OUTLINE_MAX
+from .limits import OUTLINE_MAX, UNKNOWN_NAMES
 
 ANY_NAME: Final = "**"
-UNKNOWN_NAMES: Final = (ANY_NAME,)  # A refusal has these names if the pool cannot list the job's arguments.
 
 
 class Parameter(NamedTuple):
@@ -47,7 +46,7 @@ def format_opaque_outline(description: str) -> str:
 
 def may_accept(outline: str, refusing_outline: str, names: Collection[str]) -> bool:
     """Return whether a task may accept arguments with these names, although another version has refused them."""
-    if ANY_NAME in names:
+    if tuple(names) == UNKNOWN_NAMES:
         return outline != refusing_outline
     if not _accepts_names(outline, names):
         return False

@@ -7,8 +7,8 @@ import pytest
 
 from penstock.capture.code.modules import Source
 from penstock.compute.tasks.outline import outline_task
-from penstock.protocol.limits import OUTLINE_MAX
-from penstock.protocol.outlines import UNKNOWN_NAMES, may_accept
+from penstock.protocol.limits import OUTLINE_MAX, UNKNOWN_NAMES
+from penstock.protocol.outlines import may_accept
 
 ORDER = "from dataclasses import dataclass\n@dataclass\nclass Order:\n    count: int\n"
 
