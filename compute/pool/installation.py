@@ -34,7 +34,7 @@ class Installation:
             self._poll_s = 0.0
 
     def is_replaced(self) -> bool:
-        """Return whether the disk has had another release, or none. That stays true until `forget_if_restored`."""
+        """Return whether the disk has had another release, or none. Only `is_still_replaced` resets that."""
         if (now_s := time.monotonic()) >= self._poll_s:
             self._poll_s = now_s + POLL_S
             self._read_release()
@@ -46,10 +46,11 @@ class Installation:
         """Return whether an installer has removed Penstock and may still put a release in its place."""
         return not self.release and self._replaced_s is not None and time.monotonic() < self._replaced_s + INSTALL_S
 
-    def forget_if_restored(self) -> None:
-        """Forget the replacement if the running release is on the disk again, as after `pip install --force`."""
-        if self.release == version.VERSION:
+    def is_still_replaced(self) -> bool:
+        """Like `is_replaced`, but forget the replacement if the running release is on the disk again."""
+        if self.is_replaced() and self.release == version.VERSION:
             self._replaced_s = None
+        return self._replaced_s is not None
 
     def _read_release(self) -> None:
         stamp = stamp_of(self._file)

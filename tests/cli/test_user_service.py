@@ -1,15 +1,12 @@
-"""`--systemd` installs `up` or `serve` as a user service, and such a host gets new code as the manual says."""
+"""`--systemd` installs `up` or `serve` as a user service, whose unit keeps the link to the current release."""
 
 import os
-import re
 import shutil
-import socket
 import subprocess
-from pathlib import Path
 
 import pytest
 from kit.services import read_command, write_stand_ins
-from kit.waiting import wait_for_log, wait_until
+from kit.waiting import wait_for_log
 
 from penstock.cli.local.processes import PENSTOCK, stop
 
@@ -80,33 +77,10 @@ def test_a_service_that_exits_is_reported_and_stays_installed(install, tmp_path)
     assert "disable" not in (tmp_path / "bin/calls").read_text()
 
 
-def test_the_steps_of_the_manual_deploy_new_code_to_a_host_that_runs_up(install, tmp_path):
-    page = (Path(__file__).parents[2] / "docs/operating/deploying.md").read_text()
-    drain, listing, restart, resume = re.findall(r"^n3\$ penstock (.*)", page, re.MULTILINE)
-
-    def run(line):
-        done = install(*line.replace("n3", socket.gethostname()).split())
-        assert done.returncode == 0, done.stderr
-        return done.stdout
-
-    install.variables["PENSTOCK_STATE_DIR"] = str(tmp_path / "state")
-    command = [*PENSTOCK, "up", "--tasks=model", "--ranks=1", "--no-web", "--listen=tcp://127.0.0.1:*"]
-    with (log := tmp_path / "log").open("wb") as file:
-        up = subprocess.Popen(command, cwd=install.project, env=install.variables, stderr=file)
-    try:
-        wait_for_log(log, "ready for model")
-        install.variables["PENSTOCK_ENDPOINT"] = (install.project / "penstock-data/endpoint").read_text().split()[0]
-        hint = install("pool", "restart", "model").stderr
-        assert all(f"penstock pool {line.split()[1]}" in hint for line in (drain, listing, restart, resume))
-        run(drain)
-        wait_for_log(log, "no jobs of model")
-        assert "drained" in run(listing)
-        (install.project / "model.py").write_text(MODEL.replace("7", "42"))
-        run(restart)
-        wait_until(lambda: log.read_text().count("no jobs of model") == 2, "the new pool logs that it is drained")
-        assert log.read_text().count("ready for") == 1
-        run(resume)
-        assert run("job submit model {} --wait") == "42\n"
-        wait_until(lambda: log.read_text().count("ready for") == 2, "the new pool logs that it is ready")
-    finally:
-        stop(up)
+def test_the_unit_names_the_link_to_the_current_release(install, tmp_path):
+    (link := tmp_path / "current").symlink_to(install.project)
+    install.variables.update(PWD=str(link), PYTHONPATH=f"{install.project}/src")
+    assert (done := install("up", "--tasks=model", "--systemd")).returncode == 0, done.stderr
+    (unit,) = tmp_path.glob(".config/systemd/user/*.service")
+    lines = {f"WorkingDirectory={link}", f"Environment=PWD={link}", f"Environment=PYTHONPATH={link}/src"}
+    assert lines <= {*unit.read_text().splitlines()}

@@ -57,6 +57,17 @@ def test_the_pool_runs_the_mail_and_the_nightly_job_of_the_page_and_reloads(proj
     assert stop(project.pools[0]) == 0
 
 
+@pytest.mark.long
+def test_the_pool_restarts_with_new_code(project):
+    project.run(*MANAGE, "migrate")
+    wait_for_log(start_pool(project, "--ranks", "1"), "ready for")
+    with (project.directory / "shop" / "tasks.py").open("a") as file:
+        file.write("\n@task\ndef added():\n    return 7\n")
+    assert "is ready, with new code" in project.penstock("pool", "restart").stderr
+    project.run(*MANAGE, "shell", "-c", "from shop.tasks import added; added.enqueue()")
+    assert project.client.job("default/0").result(60)["return_value"] == 7
+
+
 LAST_STEPS = """
 import asyncio
 
