@@ -22,6 +22,8 @@ from pathlib import Path
 
 from .jobs import plan as job_plan
 from .jobs import run as job_run
+from .jobs.deploys import plan as deploy_plan
+from .jobs.deploys import run as deploy_run
 from .pipelines import plan as pipeline_plan
 from .pipelines import run as pipeline_run
 from .pools import run as pool_run
@@ -42,7 +44,12 @@ interrupted = threading.Event()
 def play_jobs(plan, directory: Path, options: argparse.Namespace) -> dict[str, list[str]]:
     setup = Setup(options.broker_python, options.pool_python, options.patience, options.bug, interrupted)
     with Stage(directory, setup) as stage:
-        return job_run.play(plan, stage)
+        broken = job_run.play(plan, stage)
+    if isinstance(plan, deploy_plan.DeployPlan):
+        (directory / "deploy").mkdir()
+        with Stage(directory / "deploy", setup) as stage:
+            broken |= deploy_run.play(plan, stage)
+    return broken
 
 
 def play_values(plan, directory: Path, options: argparse.Namespace) -> dict[str, list[str]]:
@@ -75,7 +82,7 @@ def play_service(plan, directory: Path, options: argparse.Namespace) -> dict[str
 
 # A subject has a function that draws a plan, and one that plays it and returns the violations by law.
 SUBJECTS = {
-    "jobs": (job_plan.draw_real, play_jobs),
+    "jobs": (deploy_plan.draw_with_deploy, play_jobs),
     "pipelines": (pipeline_plan.draw, lambda plan, directory, _: pipeline_run.play(plan, directory)),
     "real_pipelines": (pipeline_plan.draw_real, play_real_pipeline),
     "schedules": (schedule_plan.draw, lambda plan, *_: schedule_run.play(plan)),

@@ -68,9 +68,13 @@ class Stage:
                     found.append(process)
         return found
 
-    def start(self, name: str, python: str, arguments: list[str], **variables: str) -> None:
-        """Start the command `penstock`, with its output in NAME.log."""
-        self._start(name, [python, "-m", "penstock", *arguments], variables)
+    def start(
+        self, name: str, python: str, arguments: list[str], directory: Path | None = None, **variables: str
+    ) -> None:
+        """Start the command `penstock`, with its output in NAME.log. It enters `directory` as a shell would."""
+        if directory is not None:
+            variables["PWD"] = str(directory)
+        self._start(name, [python, "-m", "penstock", *arguments], variables, directory)
 
     def add_library(self) -> Path:
         """Return a new directory whose modules count as installed."""
@@ -83,11 +87,11 @@ class Stage:
         self._start(name, [sys.executable, script], {"JOB_ID": name, "PYTHONDONTWRITEBYTECODE": "1"})
         assert self._processes[name].wait(5 * START_S) == 0, self._output(name)
 
-    def _start(self, name: str, command: list[str], variables: dict[str, str]) -> None:
+    def _start(self, name: str, command: list[str], variables: dict[str, str], directory: Path | None = None) -> None:
         with (self.directory / f"{name}.log").open("w") as log:
             self._processes[name] = subprocess.Popen(
                 command,
-                cwd=self.directory,
+                cwd=directory or self.directory,
                 env=self._environment | variables,
                 stdin=subprocess.DEVNULL,
                 stdout=log,
@@ -98,6 +102,10 @@ class Stage:
         """Run the command `penstock`, which has to succeed."""
         self.start(name, self.setup.broker_python, arguments)
         assert self._processes[name].wait(START_S) == 0, self._output(name)
+
+    def poll(self, name: str) -> int | None:
+        """Return the exit code of a process, or None if it is running."""
+        return self._processes[name].poll()
 
     def signal(self, name: str, number: int) -> None:
         self._processes[name].send_signal(number)

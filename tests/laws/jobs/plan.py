@@ -84,6 +84,10 @@ class Plan:
     def __str__(self) -> str:
         return " ".join(f"{part.name}={getattr(self, part.name)}" for part in fields(self) if part.repr)
 
+    def to_fields(self) -> dict[str, object]:
+        """Return the parts of the ordinary program, without the parts of a deploy."""
+        return {part.name: getattr(self, part.name) for part in fields(Plan)}
+
     @property
     def is_batch(self) -> bool:
         return "batch" in KINDS[self.kind]

@@ -5,7 +5,6 @@ import signal
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
-from dataclasses import asdict
 from functools import partial
 from itertools import groupby
 from math import inf
@@ -43,7 +42,7 @@ def record(plan: Plan, stage: Stage) -> History:
 
 @contextmanager
 def _running(plan: Plan, stage: Stage) -> Iterator["Run"]:
-    (stage.directory / "plan.json").write_text(json.dumps(asdict(plan)))
+    (stage.directory / "plan.json").write_text(json.dumps(plan.to_fields()))
     began = monotonic()
     stage.start_broker()
     with (
