@@ -60,7 +60,7 @@ def test_a_pool_warns_that_jobs_go_on_with_the_old_code(
     run = start([("run", {})], tasks="tasks_of_pool", ranks=1)
     run.until(lambda: run.outcomes, "the job to end")
     change(tmp_path / "model_of_pool.py", "VERSION = 2\n")
-    run.until(lambda: "jobs still run the old code: restart the pool" in caplog.text, "the warning")
+    run.until(lambda: "jobs still run the old code: run `penstock pool restart`" in caplog.text, "the warning")
     run.stop()
     assert "model_of_pool.py changed" in caplog.text
     assert run.outcomes == {0: ("done", 1)}

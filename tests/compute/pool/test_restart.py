@@ -15,6 +15,7 @@ from kit.waiting import wait_for_log, wait_until
 import penstock
 from penstock.cli.commands import pool_restart
 from penstock.cli.common.exit_codes import Refused
+from penstock.cli.local.node_folder import node_token
 from penstock.cli.local.processes import PENSTOCK
 
 pytestmark = pytest.mark.slow
@@ -104,6 +105,36 @@ def test_up_follows_the_link_for_a_restart_and_after_a_stop(shop):
         shop.penstock("pool", *words)
         assert shop.penstock("job", "submit", "prices", "{}", "--task=price", "--wait").stdout == f"{number}\n"
     assert log.read_text().count("asks the pool prices") == 1
+
+
+READER = """
+@penstock.task(queue="prices", name="can_read")
+def can_read(path):
+    return os.path.exists(path)
+"""
+
+
+@pytest.mark.long
+def test_a_confined_pool_keeps_its_token_and_its_confinement(shop):
+    if subprocess.run([sys.executable, "-c", "import ctypes; exit(ctypes.CDLL(None).unshare(0x10000000))"]).returncode:
+        pytest.skip("this system has no user namespaces")
+    shop.write("daemon.toml", "[security]\nauth = true")
+    shop.environment["XDG_CONFIG_HOME"] = str(shop.directory / "config")
+    del shop.environment["PENSTOCK_ENDPOINT"]
+    options = "--data=data", "--listen=tcp://127.0.0.1:*", "--tasks=prices", "--allow=prices", "--ranks=1", "--no-web"
+    with (log := shop.directory / "up.log").open("wb") as file:
+        command = [*PENSTOCK, "up", *options]
+        shop.pools.append(subprocess.Popen(command, cwd=shop.directory, env=shop.environment, stdout=file, stderr=file))
+    wait_for_log(log, "Ctrl-C stops both")
+    (key,) = shop.directory.rglob("curve.key_secret")
+    token = str(node_token(shop.directory / "data", key))
+
+    shop.release(2, more=READER)
+    shop.penstock("pool", "restart", PENSTOCK_TOKEN=token)
+    with penstock.connect(token=token) as client:
+        job = client.submit("prices", {"path": str(shop.directory / "data/endpoint")}, task="can_read")
+        assert job.result(60) is False
+        assert [pool.user for pool in client.pools()] == ["penstock-up"]
 
 
 @pytest.mark.long
