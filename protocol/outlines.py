@@ -12,7 +12,7 @@ from functools import lru_cache
 from typing import Final, NamedTuple
 from zlib import crc32
 
-from .limits import OUTLINE_MAX, UNKNOWN_NAMES
+from .limits import BLAMED, OUTLINE_MAX, UNKNOWN_NAMES
 
 ANY_NAME: Final = "**"
 
@@ -48,12 +48,14 @@ def may_accept(outline: str, refusing_outline: str, names: Collection[str]) -> b
     """Return whether a task may accept arguments with these names, although another version has refused them."""
     if tuple(names) == UNKNOWN_NAMES:
         return outline != refusing_outline
+    blamed_names = [name.removeprefix(BLAMED) for name in names if name.startswith(BLAMED)]
+    names = [name for name in names if not name.startswith(BLAMED)]
     if not _accepts_names(outline, names):
         return False
     if not _accepts_names(refusing_outline, names):
         return True
     # Both versions know the names, so a value was refused.
-    return any(_find_digest(outline, name) != _find_digest(refusing_outline, name) for name in names)
+    return any(_find_digest(outline, name) != _find_digest(refusing_outline, name) for name in blamed_names or names)
 
 
 @lru_cache(maxsize=256)
@@ -74,4 +76,5 @@ def _accepts_names(outline: str, names: Collection[str]) -> bool:
 
 def _find_digest(outline: str, name: str) -> str:
     parameters = _parse(outline)
-    return parameters[name if name in parameters else ANY_NAME].digest
+    parameter = parameters.get(name) or parameters.get(ANY_NAME)
+    return "" if parameter is None else parameter.digest

@@ -27,9 +27,7 @@ class LoadedCall:
     is_batch: bool = False  # Whether the only argument is a list of jobs, and the value is a list of their results.
     is_one: bool = False  # Whether that list has a single call of an executor, whose result is the call's value.
     finals: Sequence[bool] = ()  # For each call of an executor, whether its exception rules out a retry.
-    named_package: str = (
-        ""  # The package of a function that the job names. Other pools may have other versions.
-    )
+    named_package: str = ""  # The package of a function that the job names. Other pools may have other versions.
 
     @property
     def inputs(self) -> list[Any]:

@@ -357,5 +357,5 @@ def _(right, queue, span):
 
 
 @plant("a withheld retry holds up all keys", 42, "penstock.broker.node.job_choice._first_jobs", feature="hosts")
-def _(right, spans):
-    return right(spans[:1])
+def _(right, spans, judge):
+    return right(spans[:1], judge)

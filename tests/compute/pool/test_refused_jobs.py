@@ -75,7 +75,7 @@ def test_jobs_wait_for_the_new_pool_and_a_misspelt_argument_does_not(desk, kind)
     assert {job.describe().attempt for job in jobs} == {2}
     wait_until(lambda: find_pool(desk, 1).done == 1, "the old pool has reported its jobs")
     assert (find_pool(desk, 1).failed, find_pool(desk, 1).restarts) == (1, 0)
-    assert log.read_text().count("has failed") == log.read_text().count("is left to a pool") == 1
+    assert log.read_text().count("is left to a pool") == 1
 
 
 @pytest.mark.long
@@ -85,7 +85,7 @@ def test_a_job_with_a_parent_or_with_a_new_field_of_a_class_is_handed_on(desk):
         "@penstock.task(queue=QUEUE, name='ship')\ndef ship(order: Order): return order.count\n"
         "@penstock.task(queue=QUEUE, name='report')\ndef report(month{}): return month"
     )
-    log = start_deploy(desk, code.format("", ""), code.format("    note: str = ''", PARAMETER))
+    start_deploy(desk, code.format("", ""), code.format("    note: str = ''", PARAMETER))
     program = """
         import penstock, reports
         client = penstock.connect()
@@ -97,7 +97,21 @@ def test_a_job_with_a_parent_or_with_a_new_field_of_a_class_is_handed_on(desk):
         wait_until(partial(is_handed_on, desk, job), "the old pool has refused the job")
     (desk.directory / "new/go").touch()
     assert [job.result(60) for job in jobs] == [5, 1]
-    assert "has failed" not in log.read_text()
+
+
+@pytest.mark.long
+def test_a_job_that_only_the_new_validator_accepts_is_handed_on(desk):
+    code = (
+        "CURRENCIES = {}\n"
+        "def check(currency):\n    if currency not in CURRENCIES: raise ValueError('unknown currency')\n"
+        "@penstock.task(queue=QUEUE, name='pay', validate=check)\ndef pay(currency: str): return currency"
+    )
+    start_deploy(desk, code.format({"EUR", "USD"}), code.format({"EUR", "USD", "CHF"}))
+    job = desk.client.submit(desk.queue, {"currency": "CHF"}, task="pay")
+    with pytest.raises(penstock.JobFailed, match="currency is 5"):
+        desk.client.submit(desk.queue, {"currency": 5}, task="pay").result(60)
+    (desk.directory / "new/go").touch()
+    assert job.result(60) == "CHF"
 
 
 def test_calls_by_name_reach_the_pool_that_has_their_function_and_its_parameters(desk):

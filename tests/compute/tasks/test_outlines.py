@@ -5,7 +5,6 @@ import types
 
 import pytest
 
-from penstock.capture.code.modules import Source
 from penstock.compute.tasks.outline import outline_task
 from penstock.protocol.limits import OUTLINE_MAX, UNKNOWN_NAMES
 from penstock.protocol.outlines import may_accept
@@ -13,11 +12,11 @@ from penstock.protocol.outlines import may_accept
 ORDER = "from dataclasses import dataclass\n@dataclass\nclass Order:\n    count: int\n"
 
 
-def outline(monkeypatch, parameters, classes="", code="1"):
+def outline(monkeypatch, parameters, classes="", code="1", options=""):
     module = types.ModuleType("outlined")
     monkeypatch.setitem(sys.modules, module.__name__, module)
-    exec(f"{classes}\nfrom penstock import task\n@task(queue='q')\ndef fit({parameters}): ...", vars(module))
-    return outline_task(module.fit, {module.__name__: Source("outlined.py", classes.encode())}, code)
+    exec(f"{classes}\nfrom penstock import task\n@task(queue='q'{options})\ndef fit({parameters}): ...", vars(module))
+    return outline_task(module.fit, {module.__name__}, code)
 
 
 @pytest.mark.parametrize(
@@ -33,6 +32,8 @@ def outline(monkeypatch, parameters, classes="", code="1"):
         ("x", "x, scale=1", "x scael", False),
         ("x", "x, scale=1", "scale", False),
         ("x: int", "x: int, scale=1", "x", False),
+        ("x: int, y: int", "x: int, y: str", "x y !x", False),
+        ("x: int, **rest", "x: int, **rest", "x y !x", False),
         ("x: int = 1", "x: int = 2", "x", False),
     ],
 )
@@ -46,9 +47,36 @@ def test_a_job_is_handed_on_only_if_the_difference_concerns_its_arguments(
 @pytest.mark.parametrize("annotation", ["Order", "list[Order]", "Order | None"])
 def test_the_class_of_an_argument_counts_and_other_code_does_not(monkeypatch, annotation):
     refusing = outline(monkeypatch, f"x: {annotation}", ORDER)
-    assert not may_accept(outline(monkeypatch, f"x: {annotation}", ORDER, code="2"), refusing, ["x"])
+    assert not may_accept(outline(monkeypatch, f"x: {annotation}", ORDER + "def more(): ...", "2"), refusing, ["x"])
     for change in "    note: str = ''\n", "    def __post_init__(self): ...\n":
         assert may_accept(outline(monkeypatch, f"x: {annotation}", ORDER + change), refusing, ["x"])
+
+
+@pytest.mark.parametrize(
+    ("rule", "parameters", "options", "blamed"),
+    [
+        ("def check(x): assert x in (LIMIT, {'a', 'b'})", "x", ", validate=check", "(validate)"),
+        ("def limit(): return LIMIT", "x", ", validate=lambda x: x < limit()", "(validate)"),
+        (
+            "import pydantic\nclass Order(pydantic.BaseModel):\n    n: int = pydantic.Field(le=LIMIT)",
+            "x: Order",
+            "",
+            "x",
+        ),
+        (ORDER + "    def __post_init__(self): assert self.count < LIMIT", "x: Order", "", "x"),
+    ],
+)
+def test_a_changed_limit_of_a_validator_counts(monkeypatch, rule, parameters, options, blamed):
+    def outline_with(head):
+        return outline(monkeypatch, parameters, f"{head}\n{rule}", head, options)
+
+    refusing, names = outline_with("LIMIT = 5"), ["x", f"!{blamed}"]
+    assert may_accept(outline_with("LIMIT = 9"), refusing, names)
+    assert not may_accept(outline_with("LIMIT = 5\nOTHER = 1"), refusing, names)
+
+
+def test_an_annotation_that_cannot_be_evaluated_does_not_prevent_an_outline(monkeypatch):
+    assert outline(monkeypatch, "x: Order", ORDER + "    steps: 'number of steps' = 1")
 
 
 def test_a_task_that_checks_its_own_arguments_differs_whenever_the_code_does(monkeypatch):
