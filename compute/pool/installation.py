@@ -13,6 +13,7 @@ from ...protocol import version
 
 POLL_S: Final = 0.05
 INSTALL_S: Final = 60.0  # How long a pool waits for pip to finish.
+GONE_S: Final = 5.0  # If the files are missing for this long, the pool goes on with the processes that it has.
 
 
 class Installation:
@@ -45,6 +46,10 @@ class Installation:
     def is_changing(self) -> bool:
         """Return whether an installer has removed Penstock and may still put a release in its place."""
         return not self.release and self._replaced_s is not None and time.monotonic() < self._replaced_s + INSTALL_S
+
+    def is_gone(self) -> bool:
+        """Return whether Penstock has been missing for longer than an upgrade usually takes."""
+        return not self.release and self._replaced_s is not None and time.monotonic() >= self._replaced_s + GONE_S
 
     def is_still_replaced(self) -> bool:
         """Like `is_replaced`, but forget the replacement if the running release is on the disk again."""

@@ -96,6 +96,14 @@ def test_a_pool_goes_on_with_its_code_if_the_same_release_returns(shop, package)
 
 
 @pytest.mark.long
+def test_a_pool_whose_installation_is_gone_says_so_and_goes_on_working(shop, package):
+    log = shop.start()
+    shutil.rmtree(package)
+    wait_for_log(log, "Penstock's files are missing")
+    assert shop.submit().result(30) == 1
+
+
+@pytest.mark.long
 def test_a_pool_inside_a_program_finishes_its_job_and_exits(shop, package):
     program = shop.write("program.py", "import sys\nfrom penstock.cli.main import main\nmain(sys.argv[1:])")
     log = shop.start("--grace=0s", program=(sys.executable, str(program)))
