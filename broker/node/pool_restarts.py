@@ -43,9 +43,9 @@ class PoolRestarts:
         if "restart" not in report:
             raise InvalidArgument("this pool cannot restart itself", "stop it on its host, and start it again")
 
-        answered, error = report["restart"]
+        answered, error, directory = report["restart"]
         if answered == number:
-            return {"error": error}
+            return {"error": error, "directory": directory} if directory else {"error": error}
         self._record(route, caller, session_id, number, report)
         self._reports.restarts[session_id] = number
         return {}

@@ -16,11 +16,14 @@ import tempfile
 import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn
 
 from ...capture.code.modules import Source
-from ...common.working_directory import WorkingDirectory
+from ...common import own_main
+from ...common.system import system
+from ...common.working_directory import HANDOVER_VARIABLE, WorkingDirectory
 from ..loading.pool_code import VARIABLE as CODE_VARIABLE
 from ..loading.task_module import skipped
 from .installation import INSTALL_S
@@ -31,8 +34,7 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("penstock")
 
-# These two connect a pool with its successor, which may be of another release. So their formats must stay.
-HANDOVER_VARIABLE: Final = "PENSTOCK_POOL_HANDOVER"
+# The trial may be of another release, so this command must stay.
 _CHECK: Final = f"from {__package__}.reloading import check; check()"
 
 BROKER_WAIT_S: Final = 86_400.0  # A restarted pool waits this long for its broker, which may be upgraded meanwhile.
@@ -42,32 +44,47 @@ ERROR_MAX: Final = 1_000  # The most characters of an error that a report may ha
 
 
 class Answer(NamedTuple):
-    """The `number` of the latest request for a restart that a pool has tried, and the `error`, which may be ""."""
+    """The `number` of the latest request for a restart that a pool has tried, and the `error`, which may be "".
+
+    `directory` is the pool's working directory if the pool knows no link to it, and otherwise "".
+    """
 
     number: int = 0
     error: str = ""
+    directory: str = ""
 
 
 class _TriedCode(NamedTuple):
-    """The packed code that a trial has imported, and the directory without links in which it ran."""
+    """The packed code that a trial has imported, and the release in which it ran."""
 
     code: bytes
-    directory: str
+    directory: WorkingDirectory
 
 
 class Restarter:
     """Tries a pool's new code, and replaces the pool's process. Create it before the tasks are imported.
 
-    `config` is the configuration with what an earlier process of this pool has handed over.
+    `config` is the configuration with what an earlier process of this pool has handed over. `queues` are the
+    queues of the running code.
     """
 
     def __init__(self, config: PoolConfig) -> None:
         handover = json.loads(os.environ.pop(HANDOVER_VARIABLE, "{}"))
         self.config = replace(config, **handover.get("config", {}))
-        self.answer = Answer(handover.get("request", 0))
-        directory = WorkingDirectory.find()
-        self._directory = directory._replace(name=handover.get("directory", directory.name))
-        self._environment = dict(os.environ)
+        self.queues: Sequence[str] = ()
+        self._is_successor = "request" in handover
+        self._ready_file: str = handover.get("ready_file", "")
+        self._is_announced = False
+
+        if "directory" in handover:
+            self._directory = WorkingDirectory.from_json(handover["directory"])
+        else:
+            self._directory = WorkingDirectory.find()
+        self._first_target = self._directory.follow()
+        self.answer = self._make_answer(handover.get("request", 0), "")
+
+        self._environment = _find_operator_environment()
+        self._searches_here_first = sys.path[:1] == [os.getcwd()]
         self._supervisor: Supervisor | None = None
         self._tried: _TriedCode | None = None
         self._trying = threading.Lock()  # `--reload` and `pool restart` take turns.
@@ -75,8 +92,25 @@ class Restarter:
         self._thread: threading.Thread | None = None
 
     def start(self, supervisor: Supervisor) -> None:
-        """Accept requests from now on, and let them restart this supervisor."""
+        """Accept requests from now on, and let them restart this supervisor.
+
+        `pool restart` cannot see a pool that is still importing. So restart now if a deploy has happened meanwhile.
+        """
         self._supervisor = supervisor
+        if self._is_successor:  # A successor runs exactly the code that was tried.
+            return
+        has_moved = self._directory.follow() != self._first_target
+        if has_moved or any(source.read_again() != source for source in supervisor.source_files.in_use):
+            log.warning("the code has changed while this pool was starting: trying the new code")
+            self._start_thread(lambda: self._restart(supervisor))
+
+    def announce_directory(self) -> None:
+        """Tell `up` that the pool works in this release, so that `up` can return to it."""
+        if self._ready_file and not self._is_announced:
+            self._is_announced = True
+            with suppress(OSError), open(self._ready_file, "r+", encoding="utf-8") as file:
+                file.truncate()
+                json.dump(self._directory, file)
 
     def stop(self) -> None:
         """Accept no more requests, and end a running trial."""
@@ -95,24 +129,37 @@ class Restarter:
         is_trying = self._thread is not None and self._thread.is_alive()
         if supervisor is None or supervisor.is_leaving or is_trying or number == self.answer.number:
             return
-        self._thread = threading.Thread(
-            target=self._answer, args=(number, supervisor, on_answer), name="penstock restart", daemon=True
-        )
+        self._start_thread(lambda: self._answer(number, supervisor, on_answer))
+
+    def _start_thread(self, function: Callable[[], object]) -> None:
+        self._thread = threading.Thread(target=function, name="penstock restart", daemon=True)
         self._thread.start()
 
     def _answer(self, number: int, supervisor: Supervisor, on_answer: Callable[[], None]) -> None:
-        target = self._directory.resolve()
-        moved = (Source(self._directory.move(path, target), text) for path, text in supervisor.source_files.in_use)
-        error = self.try_code([source.path for source in moved if source.read_again() != source])
+        error = self._try_deploy()
         if error is None:
             return
-        self.answer = Answer(number, error[-ERROR_MAX:])
-        if error:
-            log.error("the new code does not work, so the old code goes on running: %s", error)
-        else:
+        self.answer = self._make_answer(number, error)
+        if not error:
             log.info("`penstock pool restart` was run: restarting once the running jobs have finished")
             supervisor.restart()
         on_answer()
+
+    def _restart(self, supervisor: Supervisor) -> None:
+        if self._try_deploy() == "":
+            log.info("restarting with the new code once the running jobs have finished")
+            supervisor.restart()
+
+    def _try_deploy(self) -> str | None:
+        error = self.try_code([])
+        if error:
+            log.error("the new code does not work, so the old code goes on running: %s", error)
+        return error
+
+    def _make_answer(self, number: int, error: str) -> Answer:
+        has_link = self._directory.name != self._directory.real
+        directory = "" if has_link else self._directory.real.encode(errors="replace").decode()
+        return Answer(number, error[-ERROR_MAX:], directory[-ERROR_MAX:])
 
     def try_code(self, edited: Sequence[str]) -> str | None:
         """Import the code on the disk, and keep it for `execute`. Return the error, "", or None if the pool stops.
@@ -123,15 +170,15 @@ class Restarter:
             supervisor = self._supervisor
             if supervisor is None:
                 return None
-            error = self._run_trial(edited, supervisor.ranks)
+            error = self._run_trial(edited, supervisor)
             return None if self._supervisor is None else error
 
-    def await_installation(self, ranks: int) -> str:
+    def await_installation(self, supervisor: Supervisor) -> str:
         """Wait until the newly installed Penstock imports the pool's code. Return the last error, or ""."""
         deadline_s = time.monotonic() + INSTALL_S
         while True:
             time.sleep(INSTALL_POLL_S)  # pip may still be writing the files that come after the version.
-            error = self._run_trial([], ranks)
+            error = self._run_trial([], supervisor)
             if not error or time.monotonic() > deadline_s:
                 return error
 
@@ -146,7 +193,7 @@ class Restarter:
         if ends is not None:
             settings["ends"] = ends
         request = 0 if self.answer.error else self.answer.number
-        handover = {"config": settings, "request": request, "directory": self._directory.name}
+        handover = {"config": settings, "request": request, "directory": target, "ready_file": self._ready_file}
 
         command = [self._directory.move_program(sys.executable, target), *sys.orig_argv[1:]]
         script = len(sys.orig_argv) - len(sys.argv)
@@ -158,30 +205,57 @@ class Restarter:
             file.seek(0)
             os.set_inheritable(file.fileno(), True)
             variables = {CODE_VARIABLE: str(file.fileno()), HANDOVER_VARIABLE: json.dumps(handover)}
-            os.chdir(target)
+            os.chdir(target.real)
             logging.shutdown()
             os.execve(command[0], command, self._make_environment(target) | variables)
 
-    def _make_environment(self, target: str) -> dict[str, str]:
+    def _make_environment(self, target: WorkingDirectory) -> dict[str, str]:
         return self._environment | self._directory.move_variables(self._environment, target)
 
-    def _run_trial(self, edited: Sequence[str], ranks: int) -> str:
+    def _describe_successor(self, supervisor: Supervisor, target: WorkingDirectory) -> dict[str, Any]:
+        """Return what a trial needs in order to load the code as the successor will. `reloading.check` reads it."""
+        from .lazy_modules import find_syntax_error  # Most pools never need this module.
+
+        exempt = []
+        for name, source in supervisor.source_files.sources.items():
+            moved = Source(self._directory.move(source.path, target), source.text)
+            if moved.read_again() == moved or find_syntax_error(source):
+                exempt.append(name)
+        description: dict[str, Any] = {"exempt": exempt, "queues": self.queues}
+        if not own_main.may_repeat_command():  # With --reload, the user's program has built the search path.
+            return description
+
+        script = self._directory.move_program(sys.argv[0], target)
+        first_paths = [target.real] if self._searches_here_first else []
+        if not sys.flags.safe_path:
+            is_module = getattr(sys.modules["__main__"], "__spec__", None) is not None
+            script_directory = os.path.dirname(os.path.realpath(os.path.join(target.real, script)))
+            first_paths.append(target.real if is_module else script_directory)
+        description["first_paths"] = first_paths
+        if own_main.is_pool_command:
+            description["command"] = [script, *sys.argv[1:]]
+        return description
+
+    def _run_trial(self, edited: Sequence[str], supervisor: Supervisor) -> str:
         """Import the code in a separate process, and store it if that works. Return the error, or ""."""
-        target = self._directory.resolve()
+        target = self._directory.follow()
         python = self._directory.move_program(sys.executable, target)
         search_path = [self._directory.move(path, target) for path in sys.path]
-        fields = self.config.to_fields() | {"ranks": ranks}
+        fields = self.config.to_fields() | {"ranks": supervisor.ranks}
+        description = json.dumps(self._describe_successor(supervisor, target)).encode()
         try:
-            with tempfile.NamedTemporaryFile() as code_file:
+            with tempfile.NamedTemporaryFile(buffering=0) as code_file:
+                code_file.write(description)  # The trial replaces this with the code.
                 arguments = [os.getpid(), code_file.name, search_path, edited, [*skipped], fields]
                 command = [python, "-P", "-c", _CHECK, json.dumps(arguments, default=str)]
-                error = self._run_process(command, target, self._make_environment(target) | self.config.env)
+                error = self._run_process(command, target.real, self._make_environment(target) | self.config.env)
+                code_file.seek(0)
                 code = code_file.read()
         except OSError as failure:  # For example, the directory is missing.
             return str(failure)
         if error:
             return error
-        if not code:
+        if code in (description, b""):
             return "the import has ended the process"
         self._tried = _TriedCode(code, target)
         return ""
@@ -207,3 +281,13 @@ class Restarter:
                 return f"the import has not finished within {IMPORT_S:g} s"
             stderr.seek(0)
             return stderr.read()[-4_000:].decode(errors="replace").strip() or f"exit code {trial.returncode}"
+
+
+def _find_operator_environment() -> dict[str, str]:
+    """Return the environment without the variables that the user's code has set, for example from a `.env` file."""
+    environment = dict(os.environ)
+    if own_main.is_pool_command:  # The framework has already loaded its settings.
+        initial = system.initial_environment()
+        if "PATH" in initial:  # PATH is missing if `setproctitle` has overwritten the initial environment.
+            environment = initial
+    return {name: value for name, value in environment.items() if name not in (HANDOVER_VARIABLE, CODE_VARIABLE)}

@@ -6,7 +6,7 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
-from ...capture.code.modules import Source, files_of, is_own, stamp_of
+from ...capture.code.modules import Source, Sources, files_of, is_own, stamp_of
 from ..loading.pool_code import PoolCode
 
 
@@ -29,6 +29,11 @@ class SourceFiles:
         with suppress(OSError):  # The directory is removed when the pool exits.
             names = os.listdir(self._imported)
         return [*self._code.modules.values(), *(self._code.beside[name] for name in names if name in self._code.beside)]
+
+    @property
+    def sources(self) -> Sources:
+        """Return all sources that the pool has read, whether or not it uses them."""
+        return self._code.beside | self._code.modules
 
     def added(self) -> list[tuple[str, str]]:
         """Return the name and path of each module that is new in one of the packages of the pool's code."""

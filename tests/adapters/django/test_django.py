@@ -68,6 +68,18 @@ def test_the_pool_restarts_with_new_code(project):
     assert project.client.job("default/0").result(60)["return_value"] == 7
 
 
+@pytest.mark.long
+def test_a_restarted_pool_does_not_inherit_the_variables_that_its_old_code_has_set(project):
+    project.run(*MANAGE, "migrate")
+    manage = project.directory / "manage.py"
+    manage.write_text('import os\nos.environ.setdefault("RATE", "1")\n' + manage.read_text())
+    wait_for_log(start_pool(project, "--ranks", "1"), "ready for")
+    manage.write_text(manage.read_text().replace('"RATE", "1"', '"RATE", "2"'))
+    with (project.directory / "shop" / "tasks.py").open("a") as file:
+        file.write("\nimport os\nassert os.environ['RATE'] == '2'\n")
+    assert "is ready, with new code" in project.penstock("pool", "restart").stderr
+
+
 LAST_STEPS = """
 import asyncio
 

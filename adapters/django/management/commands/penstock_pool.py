@@ -55,6 +55,8 @@ class Command(BaseCommand):
         _load_tasks()
         endpoints = _share_connection(options["endpoint"])
         connections.close_all()
+        if own_main.is_trial:
+            return
         sweeper = Sweeper()
         try:
             main(["pool", "start", "--tasks", TASKS, *endpoints, *arguments])

@@ -1,0 +1,63 @@
+"""Finds syntax errors in the modules that a pool's tasks import only while a job runs."""
+
+from __future__ import annotations
+
+import ast
+import sys
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import suppress
+from importlib.util import resolve_name
+
+from ...capture.code.modules import Source, Sources
+
+
+def find_syntax_error(source: Source) -> SyntaxError | None:
+    """Compile a module, and return the error if that fails."""
+    try:
+        compile(source.text, source.path, "exec", dont_inherit=True)
+    except SyntaxError as error:
+        return error
+    except ValueError as error:  # Older versions of Python raise this for null bytes.
+        return SyntaxError(f"{error} ({source.path})")
+    return None
+
+
+def check_lazy_modules(sources: Sources, exempt: Collection[str], allow: Sequence[str]) -> None:
+    """Raise the SyntaxError of a module that an imported or allowed module can reach, unless it is `exempt`."""
+    candidates = sorted(sources.keys() - exempt - sys.modules.keys())
+    errors = {name: error for name in candidates if (error := find_syntax_error(sources[name]))}
+    if not errors:
+        return
+
+    # `sources` has whole packages, so it may include files that nothing imports.
+    prefixes = tuple(f"{name}." for name in allow)
+    pending = [name for name in sources if name in sys.modules or f"{name}.".startswith(prefixes)]
+    visited = set()
+    while pending:
+        name = pending.pop()
+        if name in errors:
+            raise errors[name]
+        if name and name not in visited:
+            visited.add(name)
+            pending.append(name.rpartition(".")[0])
+            if name in sources:
+                pending += _list_imports(name, sources[name])
+
+
+def _list_imports(name: str, source: Source) -> Iterator[str]:
+    """Yield the full names that a module imports anywhere, including literal arguments of `import_module`."""
+    package = name if source.is_package else name.rpartition(".")[0]
+    try:
+        tree = ast.parse(source.text)
+    except (SyntaxError, ValueError):
+        return
+    for node in ast.walk(tree):
+        match node:
+            case ast.Import(aliases):
+                yield from (alias.name for alias in aliases)
+            case ast.ImportFrom(module, aliases, level):
+                with suppress(ImportError):  # The relative import leads out of the package.
+                    parent = resolve_name("." * level + (module or ""), package)
+                    yield from (f"{parent}.{alias.name}" for alias in aliases)
+            case ast.Call(ast.Name("import_module") | ast.Attribute(attr="import_module"), [ast.Constant(str(module))]):
+                yield module
