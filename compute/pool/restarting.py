@@ -18,6 +18,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn
 
 from ...capture.code.modules import Source
@@ -72,7 +73,6 @@ class Restarter:
         handover = json.loads(os.environ.pop(HANDOVER_VARIABLE, "{}"))
         self.config = replace(config, **handover.get("config", {}))
         self.queues: Sequence[str] = ()
-        self._is_successor = "request" in handover
         self._ready_file: str = handover.get("ready_file", "")
         self._is_announced = False
 
@@ -94,15 +94,12 @@ class Restarter:
     def start(self, supervisor: Supervisor) -> None:
         """Accept requests from now on, and let them restart this supervisor.
 
-        `pool restart` cannot see a pool that is still importing. So restart now if a deploy has happened meanwhile.
+        `pool restart` cannot see a pool that is still importing. So warn if its link has moved meanwhile. The supervisor
+        warns of edited files.
         """
         self._supervisor = supervisor
-        if self._is_successor:  # A successor runs exactly the code that was tried.
-            return
-        has_moved = self._directory.follow() != self._first_target
-        if has_moved or any(source.read_again() != source for source in supervisor.source_files.in_use):
-            log.warning("the code has changed while this pool was starting: trying the new code")
-            self._start_thread(lambda: self._restart(supervisor))
+        if self._directory.follow() != self._first_target:
+            log.warning("a link moved during the start, but jobs still run the old code: run `penstock pool restart`")
 
     def announce_directory(self) -> None:
         """Tell `up` that the pool works in this release, so that `up` can return to it."""
@@ -129,32 +126,21 @@ class Restarter:
         is_trying = self._thread is not None and self._thread.is_alive()
         if supervisor is None or supervisor.is_leaving or is_trying or number == self.answer.number:
             return
-        self._start_thread(lambda: self._answer(number, supervisor, on_answer))
-
-    def _start_thread(self, function: Callable[[], object]) -> None:
-        self._thread = threading.Thread(target=function, name="penstock restart", daemon=True)
+        answer = partial(self._answer, number, supervisor, on_answer)
+        self._thread = threading.Thread(target=answer, name="penstock restart", daemon=True)
         self._thread.start()
 
     def _answer(self, number: int, supervisor: Supervisor, on_answer: Callable[[], None]) -> None:
-        error = self._try_deploy()
+        error = self.try_code([])
         if error is None:
             return
         self.answer = self._make_answer(number, error)
-        if not error:
+        if error:
+            log.error("the new code does not work, so the old code goes on running: %s", error)
+        else:
             log.info("`penstock pool restart` was run: restarting once the running jobs have finished")
             supervisor.restart()
         on_answer()
-
-    def _restart(self, supervisor: Supervisor) -> None:
-        if self._try_deploy() == "":
-            log.info("restarting with the new code once the running jobs have finished")
-            supervisor.restart()
-
-    def _try_deploy(self) -> str | None:
-        error = self.try_code([])
-        if error:
-            log.error("the new code does not work, so the old code goes on running: %s", error)
-        return error
 
     def _make_answer(self, number: int, error: str) -> Answer:
         has_link = self._directory.name != self._directory.real

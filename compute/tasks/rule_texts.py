@@ -46,18 +46,19 @@ class RuleText:
             self._add_class(cls)
 
     def add_value(self, value: Any) -> None:
-        if isinstance(value, _CONSTANTS):
+        kind = type(value)  # `isinstance` would ask the object for its class, which loads a lazy object.
+        if issubclass(kind, _CONSTANTS):
             self.lines.append(repr(value))
-        elif isinstance(value, type):
+        elif issubclass(kind, type):
             self.add_annotation(value)
         elif not self._is_new(value):
             return
-        elif isinstance(value, FunctionType):
+        elif kind is FunctionType:
             self._add_function(value)
-        elif isinstance(value, set | frozenset):  # The order of a set differs between processes.
+        elif kind in (set, frozenset):  # The order of a set differs between processes.
             self.lines += sorted(map(repr, value)) if len(value) <= ITEMS_MAX else [str(len(value))]
         else:
-            self.lines.append(type(value).__name__)
+            self.lines.append(kind.__name__)
             for part in islice(_list_parts(value), ITEMS_MAX):
                 self.add_value(part)
 
@@ -79,7 +80,7 @@ class RuleText:
             if base.__module__ not in self._user_modules:
                 continue
             for name, member in vars(base).items():
-                if not name.startswith("_") or isinstance(member, FunctionType | classmethod):
+                if not name.startswith("_") or type(member) in (FunctionType, classmethod):
                     self.add_value(member)
 
     def _add_function(self, function: FunctionType) -> None:
@@ -103,18 +104,19 @@ class RuleText:
         variables = [namespace[name] for name in code.co_names if name in namespace]
         for variable in variables:
             self.add_value(variable)
-            if isinstance(variable, ModuleType) and variable.__name__ in self._user_modules:
+            if type(variable) is ModuleType and variable.__name__ in self._user_modules:
                 self.add_value([vars(variable).get(name) for name in code.co_names])
 
 
 def _list_parts(value: Any) -> Any:
     """Return the items of a container, or what a wrapper of a function holds."""
-    if isinstance(value, dict):
+    kind = type(value)
+    if kind is dict:
         return value.items()
-    if isinstance(value, list | tuple):
+    if kind in (list, tuple):
         return value
-    if isinstance(value, classmethod | staticmethod):
+    if kind in (classmethod, staticmethod):
         return [value.__func__]
-    if isinstance(value, partial):
+    if kind is partial:
         return [value.func, value.args, value.keywords]
     return ()

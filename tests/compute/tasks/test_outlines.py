@@ -75,6 +75,12 @@ def test_a_changed_limit_of_a_validator_counts(monkeypatch, rule, parameters, op
     assert not may_accept(outline_with("LIMIT = 5\nOTHER = 1"), refusing, names)
 
 
+def test_an_outline_does_not_load_a_lazy_object(monkeypatch):
+    lazy = "loads = []\nclass Lazy:\n    __class__ = property(loads.append)\nMODEL = Lazy()\n"
+    outline(monkeypatch, "x: Order", lazy + ORDER + "    def price(self): return MODEL.predict(self)")
+    assert sys.modules["outlined"].loads == []
+
+
 def test_an_annotation_that_cannot_be_evaluated_does_not_prevent_an_outline(monkeypatch):
     assert outline(monkeypatch, "x: Order", ORDER + "    steps: 'number of steps' = 1")
 
