@@ -94,8 +94,8 @@ class Restarter:
     def start(self, supervisor: Supervisor) -> None:
         """Accept requests from now on, and let them restart this supervisor.
 
-        `pool restart` cannot see a pool that is still importing. So warn if its link has moved meanwhile. The supervisor
-        warns of edited files.
+        `pool restart` cannot see a pool that is still importing. So warn if its link has moved meanwhile.
+        The supervisor warns of edited files.
         """
         self._supervisor = supervisor
         if self._directory.follow() != self._first_target:
