@@ -15,7 +15,7 @@ from functools import partial
 from itertools import chain, islice
 from typing import Any, Final
 
-from ..client.jobs.functions import VERSIONED_CALL
+from ..client.jobs.functions import VERSIONED_CALL, name_of
 from ..client.jobs.outcomes import JobOutcome
 from ..client.jobs.spec import JobSpec, PackedJob
 from ..client.types.job_errors import INITIALIZER_FAILED, kind_of
@@ -129,9 +129,16 @@ class Blocks:
                 return
         for args in calls:
             if not self._is_pickled:
+                zone_count = values.lost_zones.count
                 items.append(values.pack([*args]))
+                if values.lost_zones.count != zone_count:
+                    self._warn_of_zones(zone_count)
             else:
                 items.append(args if NUMBERS.issuperset(map(type, args)) else self._pickled(args, used))
+
+    def _warn_of_zones(self, zone_count: int) -> None:
+        function = self._function.func if isinstance(self._function, partial) else self._function
+        values.lost_zones.warn_since(zone_count, f"an argument of {name_of(function)}")
 
     def _pickled(self, args: tuple[Any, ...], used: list[str]) -> bytes | list[Any]:
         with suppress(_NotPlain, RecursionError):
@@ -152,8 +159,11 @@ class Blocks:
             like = like._replace(header=header | ({TASK: VERSIONED_CALL} if self._has_code else {}))
         like = like._replace(header=self._maker.with_name(like.header, self._spec, self._function, self._prepared))
         make = partial(BlockFuture, len(items), partial(self._singles, body, like, items))
+        zone_count = values.lost_zones.count
         # After one crash, the calls become single jobs. More attempts would only repeat the calls before the crash.
         job = like._replace(body=values.pack({**body, "block": True}), args={**like.args, "max_failures": 1})
+        if values.lost_zones.count != zone_count and not self._is_pickled:  # A partial has arguments of its own.
+            self._warn_of_zones(zone_count)
         return self._reader.submit(job, self._maker.options.pickled_results, begun, None, make)
 
     def _singles(self, body: dict[str, Any], like: PackedJob, items: list[Any], first: int) -> list[JobFuture]:

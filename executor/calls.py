@@ -156,7 +156,10 @@ class CallMaker:
             if self.options.is_pickled and (classes := inputs.classes):
                 kwargs = {**kwargs, CLASSES: [*classes]}
         body, like = self.body_of(spec, function, prepared, args, kwargs, used)
+        zone_count = values.lost_zones.count
         packed, header = values.pack(body), like.header
+        if values.lost_zones.count != zone_count and not self.options.is_pickled:
+            values.lost_zones.warn_since(zone_count, f"an argument of {body['function']}")
         if self._describer is not None:
             is_small = len(body["arguments"][0] if "arguments" in body else packed) <= KEPT_BYTES and "call" not in body
             is_kept = is_small and not used and len(packed) <= KEPT_BODY_BYTES

@@ -3,23 +3,27 @@
 from __future__ import annotations
 
 import weakref
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import IO, Any, Final, Self
 
 from ...common.errors import InvalidArgument, shown
 from ...protocol import values
 from ...protocol.large_values import LARGE_BYTES, Buffer
+from ...protocol.values import lost_zones
 from ..large.stubs import split_body
 from ..messages.in_order import PART_MAX, parts
 from ..types.checks import is_frame, iterable
 from .array_order import warn_of_fortran_order
+from .functions import function_job
 from .inputs import Handle, Inputs, contains, with_references
 from .spec import JobSpec
 from .submit import PackedLabels, log
 
 MEMORY_BYTES: Final = 32 << 20  # Beyond this size, the jobs are moved to a temporary file.
 SAMPLE_STEP: Final = 251  # Values are compared only if they agree in one of every so many bytes.
+
+_SCALARS: Final = frozenset({int, float, str, bytes, bool, type(None)})
 
 
 class PackedJobs:
@@ -162,6 +166,7 @@ def pack_rows(spec: JobSpec, rows: Iterable[Any], task: Any = None) -> tuple[Job
         pack, uses_mpi, check = values.small_packer(), spec.uses_mpi, None
         for row in iterable(rows, names[0], f"{names[1]}, one for each job"):
             body = None
+            zone_count = lost_zones.count  # The generator may have packed other values.
             try:
                 if task is None:
                     body = pack(row)
@@ -173,14 +178,84 @@ def pack_rows(spec: JobSpec, rows: Iterable[Any], task: Any = None) -> tuple[Job
             except Exception:  # `pack_fully` handles parents and large arrays, and raises for a wrong row.
                 pass
             body = body or pack_fully(row)
+            if lost_zones.count != zone_count:
+                spec.warn_of_zones(zone_count)
             if uses_mpi and values.ARRAY in body:
                 warn_of_fortran_order(str(spec) if spec.source else spec.task or spec.queue, [row])
             yield body
 
     if task is None and type(rows) is list and not spec.uses_mpi:
+        zone_count = lost_zones.count
         with suppress(Exception):  # The slower way below goes on with the row that has failed.
             packed.extend(map(values.small_packer(), rows))
+        spec.warn_of_zones(zone_count)
         rows = rows[len(packed) :]
     packed.extend(bodies())
     spec = spec.with_headers(headers)
     return spec.with_inputs([*map(inputs.get, range(len(packed)))]) if inputs else spec, packed
+
+
+def pack_task_calls(spec: JobSpec, iterables: Sequence[Iterable[Any]]) -> tuple[JobSpec, list[bytes]]:
+    """Pack the calls of `Client.map` for the task of `spec`. Raises InvalidArgument."""
+    calls = zip(*iterables, strict=False)
+    if all(type(column) in (list, tuple, range) for column in iterables):  # These calls are checked faster together.
+        spec, rows = spec.for_calls([(args, {}) for args in calls])
+        zone_count = lost_zones.count
+        bodies = [*map(values.pack, rows)]
+        spec.warn_of_zones(zone_count)
+        return spec, bodies
+
+    task, uses_mpi = spec.source, "ranks" in spec.features
+    headers: dict[str, Any] = {}
+
+    def pack_call(number: int, args: Sequence[Any], has_inputs: bool) -> bytes:
+        try:
+            row, call_headers = task._prepare(args, {}, True, has_inputs)
+        except InvalidArgument as error:
+            raise InvalidArgument(f"job {number}: {error.message}", error.hint) from error
+        headers.update(call_headers)
+        if uses_mpi:
+            warn_of_fortran_order(str(spec), [row])
+        return spec.pack_arguments(row)
+
+    bodies, inputs = _pack_calls(calls, pack_call)
+    spec = spec.with_headers(headers)
+    return spec.with_inputs(inputs) if inputs else spec, bodies
+
+
+def pack_function_calls(
+    function: Any, iterables: Sequence[Iterable[Any]], pickled: bool, options: Mapping[str, Any]
+) -> tuple[list[bytes], list[Inputs | None]]:
+    """Pack the calls of `Client.map` for a plain function. The results are those of `_pack_calls`."""
+    is_final = "max_failures" not in options
+    checks_order = bool(options.get("ranks")) and not pickled
+
+    def pack_call(number: int, args: Sequence[Any], has_inputs: bool) -> bytes:
+        _, call = function_job(function, args, {}, pickled, is_final)
+        if checks_order:
+            warn_of_fortran_order(call["function"], [args])
+        zone_count = lost_zones.count
+        body = values.pack(call)
+        if lost_zones.count != zone_count and not pickled:
+            lost_zones.warn_since(zone_count, f"an argument of {call['function']}")
+        return body
+
+    return _pack_calls(zip(*iterables, strict=False), pack_call)
+
+
+def _pack_calls(
+    calls: Iterable[Sequence[Any]], pack_call: Callable[[int, Sequence[Any], bool], bytes]
+) -> tuple[list[bytes], list[Inputs | None]]:
+    """Pack each call before reading the next call, since a generator may refill the same objects.
+
+    `pack_call` gets the call's number, its arguments, and whether they refer to other jobs. Returns the bodies, and the
+    inputs of each job. The list of inputs is empty if no job has any.
+    """
+    bodies: list[bytes] = []
+    inputs: dict[int, Inputs] = {}
+    for number, args in enumerate(calls):
+        has_inputs = not _SCALARS.issuperset(map(type, args)) and contains(args, Handle)
+        if has_inputs:
+            args, inputs[number] = with_references(args)
+        bodies.append(pack_call(number, args, has_inputs))
+    return bodies, [*map(inputs.get, range(len(bodies)))] if inputs else []

@@ -26,8 +26,9 @@ from ...protocol.job_needs import NEED_OPTIONS, pack_needs
 from ...protocol.markers import is_task
 from ...protocol.message_options import PROPERTIES
 from ...protocol.option_hints import use_instead
+from ...protocol.values import lost_zones
 from ..types.checks import is_frame, several
-from ..types.headers import Header, one_header, with_own
+from ..types.headers import Header, copy_nested, one_header, with_own
 from ..types.message_options import EACH, pack_batch, parents_of
 from .array_order import warn_of_fortran_order
 from .context import hooks, run_hooks
@@ -38,6 +39,7 @@ OF_POOL: Final = ("time_limit", *NEED_OPTIONS)  # the options that say what a jo
 OF_ARRAYS: Final = ("afters", "needs", "labels")  # options with a value for each job, which the client distributes
 # options that become headers or that the client handles, rather than request arguments
 _OF_CLIENT: Final = frozenset({"key", "headers", *OF_POOL, *OF_ARRAYS, "id", "if_exists", "once", "create"})
+_REFILLABLE: Final = (list, set, Iterator)
 
 Arguments = tuple[Sequence[Any], Any]  # the positional and keyword arguments of a call
 
@@ -188,6 +190,18 @@ class JobSpec(NamedTuple):
             header[NEEDS] = needs
         return header or None
 
+    def pack_arguments(self, arguments: Any) -> bytes:
+        """Serialize the arguments of one job, and warn if a time loses its zone. Raises InvalidArgument."""
+        zone_count = lost_zones.count
+        body = values.pack(arguments)
+        if lost_zones.count != zone_count:
+            self.warn_of_zones(zone_count)
+        return body
+
+    def warn_of_zones(self, zone_count: int) -> None:
+        """Warn once if the arguments that were packed since `lost_zones.count` was `zone_count` have lost a zone."""
+        lost_zones.warn_since(zone_count, f"an argument of {self}")
+
     def pack(self, body: bytes, is_checked: bool = True) -> PackedJob:
         """Validate the options, and return a single job. With `is_checked`, a topic will refuse the job."""
         if self.task and len(self.options) == ("create" in self.options) and not pool_option(self.task):
@@ -208,9 +222,11 @@ def with_lists(options: Options) -> Options:
     """Return the options with lists in place of iterators of parents, because they are read more than once."""
     if "after" not in options and "afters" not in options:
         return options
-    lists = {name: [*it] for name in ("after", "afters") if isinstance(it := options.get(name), Iterator)}
-    if isinstance(afters := lists.get("afters", options.get("afters")), list | tuple):
-        lists["afters"] = [[*it] if isinstance(it, Iterator) else it for it in afters]
+    lists: dict[str, list[Any]] = {}
+    if isinstance(after := options.get("after"), Iterator):
+        lists["after"] = [*after]
+    if isinstance(afters := options.get("afters"), Iterator | list | tuple):  # A generator may refill one list.
+        lists["afters"] = [[*parents] if isinstance(parents, _REFILLABLE) else parents for parents in afters]
     return cast(Options, {**options, **lists})
 
 
@@ -223,6 +239,9 @@ def spec_for(
     client's public methods, so that an application can wrap these methods.
     """
     options = with_lists(options)
+    if "headers" in options:  # They are read again after a wait, for example once a missing queue has been created.
+        with suppress(RecursionError):  # `JobSpec.header` refuses headers that contain themselves.
+            options = {**options, "headers": copy_nested(options["headers"])}
     if type(task) is JobSpec:
         spec = JobSpec(queue, task.task, options, *task[3:])
     elif isinstance(queue, str) and isinstance(task, str | None):
@@ -265,7 +284,12 @@ def job_for(destination: str, queue: Any, args: Any, task: Any, options: Mapping
         raise InvalidArgument("the arguments of a schedule cannot have jobs", "pass their results instead")
     if spec.source is None and "ranks" in options and spec.uses_mpi:
         warn_of_fortran_order(spec.task or spec.queue, [args])
-    return spec, values.pack(args)
+
+    zone_count = lost_zones.count  # This repeats `pack_arguments`, to save a call for each job.
+    body = values.pack(args)
+    if lost_zones.count != zone_count:
+        spec.warn_of_zones(zone_count)
+    return spec, body
 
 
 def properties_of(options: Mapping[str, Any], count: int) -> dict[str, Any]:

@@ -23,7 +23,7 @@ from ...protocol import wire
 from ...protocol.limits import DELAY_MAX_MS, REASON_MAX
 from ..connection.base_connection import BaseConnection
 from ..session.request import Request
-from ..types.checks import as_bytes, several
+from ..types.checks import read_bodies
 from ..types.job_errors import pack_error, reason_of
 from . import at_exit
 from .ack_batcher import GATHER_BYTES, AckBatcher, Range, Settlement
@@ -41,10 +41,7 @@ def checked_outputs(outputs: Mapping[str, Iterable[bytes]]) -> dict[str, list[by
     """Validate the `outputs` of `complete`, and return them as lists of bytes by queue."""
     if not isinstance(outputs, Mapping) or not all(isinstance(queue, str) for queue in outputs):
         raise InvalidArgument(f"outputs is {shown(outputs)}", 'give a dictionary of bodies, as {"queue": [b"body"]}')
-    return {
-        queue: [as_bytes(body) for body in several(bodies, f"outputs[{queue!r}]", "bytes")]
-        for queue, bodies in outputs.items()
-    }
+    return {queue: [*read_bodies(bodies, f"outputs[{queue!r}]")] for queue, bodies in outputs.items()}
 
 
 def checked_ms(duration: Duration, name: str) -> int:

@@ -158,7 +158,7 @@ class BaseConsumer(Generic[M, R]):
             tasks = tasks[queue]
         if tasks is not None and not tasks:
             raise InvalidArgument("tasks is empty", "name the tasks that this consumer can run, or leave it out")
-        return None if tasks is None else several(tasks, "tasks", "names of tasks")
+        return None if tasks is None else [*several(tasks, "tasks", "names of tasks")]
 
     def _source_args(self) -> dict[str, Any]:
         """Return the arguments of a pull request that select the queues, the tasks and the resource limits."""

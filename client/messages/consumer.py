@@ -15,7 +15,7 @@ from ...common.units import Duration, duration_ms
 from ...protocol import values
 from ..connection.closing import Closing
 from ..connection.sync_methods import SyncMethods
-from ..types.checks import several
+from ..types.checks import iterable, several
 from .ack_sender import checked_ms, checked_outputs, checked_text, nack_args, reject_args, release_args
 from .base_consumer import BaseConsumer
 from .message import BaseMessage
@@ -326,7 +326,8 @@ class Consumer(SyncMethods, BaseConsumer[Message, AckReceipt], Closing):
 
         If a result cannot be sent, `InvalidArgument` or `TooLarge` is raised, and no job is acknowledged.
         """
-        packed = [values.pack(result) for result in several(results, "results", "one for each message")]
+        unread = results if type(results) is list else iterable(results, "results", "one for each message")
+        packed = [*map(values.pack, unread)]
         return self.complete_packed_many(messages, packed)
 
     def complete_packed_many(self, messages: Sequence[BaseMessage], results: Sequence[bytes]) -> AckReceipt:

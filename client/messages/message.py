@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
+from functools import cache
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from ...common.errors import InvalidArgument
@@ -18,6 +19,13 @@ if TYPE_CHECKING:
     from ..tracing import Tracing
 
 T = TypeVar("T")
+
+
+@cache
+def _import_from_json() -> Callable[[Any, Any], Any]:
+    from ..values.json_events import from_json  # imported here because few programs need it
+
+    return from_json
 
 
 @correct_guesses(nak="message.nack()")
@@ -57,9 +65,7 @@ class BaseMessage:
         """
         if cls is None:
             return json.loads(self.body)
-        from ..values.json_events import from_json  # imported here because few programs need it
-
-        return from_json(json.loads(self.body), cls)
+        return _import_from_json()(json.loads(self.body), cls)
 
     @property
     def queue(self) -> str:

@@ -27,7 +27,7 @@ from ..connection.steps import Deadline, Steps, Wait
 from ..connection.sync_methods import SyncMethods
 from ..large.stubs import with_stubs
 from ..session.request import Request
-from ..types.checks import as_bytes, correct_guesses, several
+from ..types.checks import as_bytes, correct_guesses, read_bodies
 from ..types.headers import Header, Headers, many_headers, one_header, with_own, with_own_each
 from ..types.message_options import BatchOptions, Properties, SendOptions, Shape, pack_batch, pack_properties
 from ..types.queues import has_room
@@ -46,6 +46,7 @@ NEVER_MS = 2**62
 CLOSE = "close the producer before exiting to get errors as exceptions"
 NO_ARGS: Mapping[str, Any] = {}
 NOT_STORED: Mapping[str, Any] = {"offset": -1, "index": 0}
+_JSON_HEADER: dict[str, Any] = {"content-type": "application/json"}  # Messages share it, so it must never be changed.
 
 _get_sender = SENDER.get
 
@@ -77,10 +78,28 @@ def _append(
     connection.ask(request)
 
 
-def _to_json(value: Any) -> Any:
-    from ..values.json_events import to_json  # imported here because few programs need it
+class _JsonEncoder:
+    """The encoder of `send_json`. It imports `client/values` only once a value needs more than the `json` module."""
 
-    return to_json(value)
+    def __init__(self) -> None:
+        self.encode: Callable[[Any], bytes] = self._encode_builtin
+        self._builtin_encoder = json.JSONEncoder(allow_nan=False, ensure_ascii=False, separators=(",", ":"))
+
+    def _encode_builtin(self, value: Any) -> bytes:
+        try:
+            return self._builtin_encoder.encode(value).encode(errors="backslashreplace")
+        except TypeError:
+            from ..values.json_events import to_json
+
+        def encode_event(value: Any) -> bytes:
+            text = json.dumps(value, allow_nan=False, ensure_ascii=False, separators=(",", ":"), default=to_json)
+            return text.encode(errors="backslashreplace")
+
+        self.encode = encode_event
+        return encode_event(value)
+
+
+_json_encoder = _JsonEncoder()
 
 
 @correct_guesses(publish="producer.send(body) or producer.send_json(value)")
@@ -493,7 +512,7 @@ class Producer(SyncMethods, BaseProducer[Receipt], Closing):
 
         Args:
             body: The content of the message, as bytes.
-            headers: A dictionary of your own metadata, with string keys.
+            headers: A dictionary of your own metadata, with string keys. It is copied, including its nested values.
             key: The ordering key. A queue with `ordered_by="key"` delivers one message of each key at a time.
             **options: The `SendOptions`, such as `priority`, `delay` or `ttl`, and the idempotency key `once`. If the
                 same user has sent a message with that key within 24 hours, nothing is sent, and the receipt has the
@@ -540,17 +559,27 @@ class Producer(SyncMethods, BaseProducer[Receipt], Closing):
         model becomes its own JSON, with aliases, and a `timedelta` outside a model becomes seconds. A warning says once
         if an event's own class would read it differently, as with a `SecretStr`.
 
+        A model's computed fields are left out, and a warning names them once. To send them, write
+        `send_json(model.model_dump(mode="json"))`.
+
         `headers`, `key` and `options` are as for `send`. Raises `InvalidArgument` if JSON cannot represent `value`.
         """
         try:
-            body = json.dumps(value, allow_nan=False, ensure_ascii=False, separators=(",", ":"), default=_to_json)
+            body = _json_encoder.encode(value)
         except (TypeError, ValueError, RecursionError) as error:
             raise InvalidArgument(
                 f"the value cannot be sent as JSON: {error}",
                 "use dataclasses, models, dictionaries, lists, strings, finite numbers, booleans and None",
             ) from None
-        headers = {"content-type": "application/json", **(one_header(headers, None) or {})}
-        return Producer.send(self, body.encode(errors="backslashreplace"), headers, key, **options)
+        if options:
+            return Producer.send(self, body, _JSON_HEADER | (one_header(headers, None) or {}), key, **options)
+
+        header = _JSON_HEADER
+        if headers is not None or key is not None:
+            header = header | (one_header(headers, key) or {})
+        if self._dead is not None or self._connection.dead is not None:
+            raise self._why_dead()
+        return self._gather(body, header, None)
 
     def send_many(
         self,
@@ -576,9 +605,7 @@ class Producer(SyncMethods, BaseProducer[Receipt], Closing):
             Closed: The producer or the client is closed.
         """
         batch = Batch()
-        batch.bodies = several(bodies, "bodies", "bytes")
-        if set(map(type, batch.bodies)) != {bytes}:
-            batch.bodies = [as_bytes(body) for body in batch.bodies]
+        batch.bodies = read_bodies(bodies, "bodies")
         if not batch.bodies:
             raise InvalidArgument("an empty batch cannot be sent", "give at least one body")
         if headers is not None or key is not None:

@@ -44,6 +44,13 @@ def as_bytes(body: Any) -> bytes:
     )
 
 
+def read_bodies(bodies: Iterable[Any], what: str) -> list[bytes]:
+    """Return message bodies as a list of `bytes`, which may be the caller's own list. Raises InvalidArgument."""
+    if type(bodies) is not list:  # A generator may refill one buffer, so each is copied before the next is read.
+        return [body if type(body) is bytes else as_bytes(body) for body in iterable(bodies, what, "bytes")]
+    return bodies if set(map(type, bodies)) == {bytes} else [*map(as_bytes, bodies)]
+
+
 def how_many(number: Any, what: str) -> int:
     """Return `number` if it is a non-negative integer. Otherwise raise InvalidArgument for the argument `what`."""
     if type(number) is not int or number < 0:

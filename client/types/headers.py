@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 import msgpack
 
 from ...common.errors import InvalidArgument
 from ...protocol.headers import AFTER, KEY, RESERVED, SET_BY_CLIENTS
-from .checks import several
+from .checks import iterable
 
 Header = dict[str, Any] | None
 Headers = list[Header] | None  # None if no message has headers
+
+_IMMUTABLE = frozenset({str, int, float, bool, bytes, type(None), msgpack.ExtType})
 
 # The W3C Trace Context headers, which programs in other languages also read and write.
 TRACE, TRACE_STATE = "traceparent", "tracestate"
@@ -37,10 +39,12 @@ def one_header(headers: Mapping[str, Any] | None, key: str | None) -> Header:
 
 def many_headers(headers: Sequence[Mapping[str, Any] | None] | None, count: int, key: str | None) -> Headers:
     """Return the headers for `count` messages, or None if no message has any. Raises InvalidArgument."""
-    headers = [None] * count if headers is None else several(headers, "headers", "dictionaries, or None")
-    if len(headers) != count:
-        raise InvalidArgument(f"{len(headers)} headers for {count} bodies", "give one, or None, for each body")
-    checked = [None if header is None and key is None else one_header(header, key) for header in headers]
+    unread: Iterable[Mapping[str, Any] | None] = [None] * count if headers is None else headers
+    if type(unread) is not list:  # A generator may refill one dictionary, so each is copied before the next is read.
+        unread = iterable(unread, "headers", "dictionaries, or None")
+    checked = [None if header is None and key is None else one_header(header, key) for header in unread]
+    if len(checked) != count:
+        raise InvalidArgument(f"{len(checked)} headers for {count} bodies", "give one, or None, for each body")
     return checked if any(checked) else None
 
 
@@ -59,20 +63,36 @@ def with_own_each(headers: Headers, args: Mapping[str, Any], count: int) -> Head
     return [with_own(header, args) for header in headers or [None] * count] if "after" in args else headers
 
 
+def copy_nested(value: Any) -> Any:
+    """Copy the dictionaries, lists and buffers in a value, so that the caller's later changes do not reach it."""
+    if type(value) in _IMMUTABLE:
+        return value
+    if isinstance(value, dict):
+        return dict(zip(value, map(copy_nested, value.values()), strict=True))
+    if isinstance(value, list):
+        return [*map(copy_nested, value)]
+    if isinstance(value, tuple):
+        return tuple(map(copy_nested, value))
+    return bytes(value) if isinstance(value, bytearray | memoryview) else value
+
+
 def _checked(headers: Mapping[str, Any]) -> dict[str, Any]:
     # Validate in the client. The broker would report an invalid header only later, and would refuse the whole batch.
-    if not isinstance(headers, Mapping):
+    if type(headers) is not dict and not isinstance(headers, Mapping):
         raise InvalidArgument(f"headers are of type {type(headers).__name__}", "give a dictionary with string keys")
-    for name in headers:
+    header = dict(headers)
+    is_flat = True
+    for name, value in header.items():
+        if type(value) not in _IMMUTABLE:
+            is_flat = False
         if not isinstance(name, str) or name.startswith(RESERVED):
             raise InvalidArgument(
                 f"headers have the key {name!r}", f"keys must be strings that do not start with {RESERVED!r}"
             )
-    header = dict(headers)
     try:
         msgpack.packb(header)
-    except (TypeError, ValueError, OverflowError) as error:
+        return header if is_flat else copy_nested(header)  # The header is packed again when its batch leaves.
+    except (TypeError, ValueError, OverflowError, RecursionError) as error:
         raise InvalidArgument(
             f"headers cannot be packed: {error}", "use numbers, strings, bytes, lists and dictionaries"
         ) from error
-    return header

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from ...common.errors import Interrupted, JobCancelled
 from ...protocol.headers import TASK
+from ...protocol.values import lost_zones
 from ..process.garbage import garbage
 from ..tasks import forks
 from ..tasks.current_job import running_call
@@ -44,12 +45,16 @@ def run_block(
     for running.call, item in enumerate(items):
         try:
             if function is not None and type(item) is tuple:
-                value = function(*item)
+                called = function
+                value = called(*item)
             else:
-                own, args, kwargs = load(item)
-                value = own(*args, **kwargs)
+                called, args, kwargs = load(item)
+                value = called(*args, **kwargs)
             if type(value) not in NUMBERS:
+                zone_count = lost_zones.count
                 value, packed[running.call] = None, (data := encoder.pack_item(value))
+                if lost_zones.count != zone_count:
+                    encoder.warn_of_zones(zone_count, called)
                 size += len(data)
         except BaseException as error:
             if isinstance(error, Killed | JobCancelled) or generation != forks.generation():

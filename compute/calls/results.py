@@ -15,7 +15,7 @@ from ...client.values.rebuilding import hints_of
 from ...common.errors import InvalidArgument, StorageFull, TooLarge
 from ...common.warnings import warn_once
 from ...protocol.large_values import InPieces, pack_stub
-from ...protocol.values import pack, unpack
+from ...protocol.values import lost_zones, pack, unpack
 from ..tasks.current_job import Running, running_call
 from ..tasks.job_metadata import JobMetadata
 from ..tasks.result_error import DID_RUN, PICKLE_HINT, ResultError, unsendable
@@ -64,6 +64,14 @@ class Encoder:
             return pack(result)
         except InvalidArgument as error:
             raise unsendable(error, PICKLE_HINT) from None
+
+    def warn_of_zones(self, zone_count: int, function: Callable[..., Any]) -> None:
+        """Warn once if the results that were packed since `lost_zones.count` was `zone_count` have lost a zone."""
+        if self._task is None:
+            name = f"{getattr(function, '__module__', '')}:{getattr(function, '__qualname__', 'a function')}"
+        else:
+            name = self._task.name
+        lost_zones.warn_since(zone_count, f"a result of {name}")
 
     def note(self, error: BaseException, running: Running | None = None) -> None:
         """Add to an exception whatever its receiver needs besides its text. `running` defaults to the running call."""

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from ...common.errors import Interrupted
 from ...protocol.headers import FUNCTION, RECORDED, STUDY
 from ...protocol.large_values import InPieces
-from ...protocol.values import pack_small
+from ...protocol.values import lost_zones, pack_small
 from ..calls.call_loaders import Loader
 from ..calls.communicators import warn_of_communicators
 from ..calls.copied_generators import Watched, copied_generators
@@ -177,7 +177,10 @@ class CallScope:
         Both raise ResultError if the result cannot be packed, or is larger than the broker allows.
         """
         origin = self._running.origin
+        zone_count = lost_zones.count
         data = self._call.encoder.pack(self.value, self._record) if self._is_sent else b""
+        if lost_zones.count != zone_count:
+            self._call.encoder.warn_of_zones(zone_count, self._call.function)
         if type(data) is bytes and origin.inline_max >= len(data) <= origin.result_max and not self._record:
             return data
         return partial(self._store_result, data)
@@ -196,11 +199,14 @@ class CallScope:
         call, running, origin = self._call, self._running, self._running.origin
         answers = check_batch(task if call.package else call.name, self.value, len(places))
         self._store_record()
+        zone_count = lost_zones.count
         if not (
             call.encoder.is_pickled or any(issubclass(it, BaseException | InPieces) for it in {*map(type, answers)})
         ):
             packed = pack_small(answers)
             if packed and max(map(len, packed)) <= min(origin.inline_max, origin.result_max):
+                if lost_zones.count != zone_count:
+                    call.encoder.warn_of_zones(zone_count, call.function)
                 return [*packed]
         outcomes: list[bytes | Fault] = []
         for index, (place, answer) in enumerate(zip(places, answers, strict=True)):
@@ -210,6 +216,8 @@ class CallScope:
                 outcomes.append(sendable(call.encoder.pack(answer, self._record), origin, running.metadata[index]))
             except BaseException as error:
                 outcomes.append(fault(place, error))
+        if lost_zones.count != zone_count:
+            call.encoder.warn_of_zones(zone_count, call.function)
         if len(answers) > 1 and all(isinstance(answer, BaseException) for answer in answers):
             return [as_shared(it) if isinstance(it, Fault) and it.is_of_task else it for it in outcomes]
         return outcomes
