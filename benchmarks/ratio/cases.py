@@ -44,6 +44,8 @@ CASES: dict[str, Case] = {
     "mpi_batches": Case(()),
     "calls": Case(("--seconds", "3"), "p50_ms", lower=True),
     "task_jobs": Case(("task_jobs", "50000"), program="submitted.py"),
+    "dataclass_jobs": Case(("dataclass_jobs", "20000"), program="submitted.py"),
+    "typed_relay": Case(("30000",), program="typed_relay.py"),
     "executor_calls": Case(("executor_calls", "10000"), program="submitted.py"),
     "pickled_calls": Case(("pickled_calls", "5000"), program="submitted.py"),
     "local_calls": Case(("local_calls", "5000"), program="submitted.py"),
@@ -61,7 +63,7 @@ CASES: dict[str, Case] = {
 }
 DEFAULT = (
     "publish", "publish_batches", "consume", "pipeline", "latency", "senders", "task_jobs", "executor_calls",
-    "local_calls", "commands", "first_result",
+    "local_calls", "commands", "first_result", "dataclass_jobs", "typed_relay",
 )  # fmt: skip
 
 

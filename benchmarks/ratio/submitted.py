@@ -1,5 +1,6 @@
 """Measures tiny executor calls, short commands, and tiny jobs of a task without `name=`, from submission to result.
 
+The jobs have an integer or a dataclass as their argument.
 This is a separate script, because `penstock bench` lacks these cases in earlier revisions.
 """
 
@@ -16,6 +17,8 @@ from penstock.compute.pool.config import PoolConfig
 from penstock.compute.pool.pool import spawn_pool
 
 MODULE = """
+import dataclasses
+
 import penstock
 
 def add(n):
@@ -24,6 +27,16 @@ def add(n):
 @penstock.task(queue="tiny")
 def job(n: int) -> int:
     return n + 1
+
+@dataclasses.dataclass
+class Order:
+    number: int
+    customer: str
+    prices: list[float]
+
+@penstock.task(queue="tiny")
+def take(order: Order) -> int:
+    return order.number + 1
 """
 
 
@@ -44,6 +57,9 @@ def run(case: str, endpoint: str, count: int) -> float:
             began_s = monotonic()
             if case == "task_jobs":
                 results = tiny.job.submit_many(client, [{"n": n} for n in range(size)]).results()
+            elif case == "dataclass_jobs":
+                orders = [{"order": tiny.Order(n, "Ada", [2.5, 4.0])} for n in range(size)]
+                results = tiny.take.submit_many(client, orders).results()
             elif case == "commands":
                 jobs = client.submit_commands([["echo", str(n + 1)] for n in range(size)])
                 results = [int(each["stdout"]) for each in jobs.results()]
