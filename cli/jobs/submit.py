@@ -337,7 +337,7 @@ def _rows(
         if task is not None and task._signature is not None:
             try:
                 found = task._signature.from_table(found)
-                found = task._converted(found) or found
+                found = task._converted(found, {}) or found
             except InvalidArgument as error:
                 raise InvalidArgument(f"line {row.line}: {error.message}", error.hint) from error
         yield found

@@ -9,6 +9,7 @@ from typing import IO, Any, Final, Self
 
 from ...common.errors import InvalidArgument, shown
 from ...protocol import values
+from ...protocol.headers import merge_headers
 from ...protocol.large_values import LARGE_BYTES, Buffer
 from ...protocol.values import lost_zones
 from ..large.stubs import split_body
@@ -155,7 +156,7 @@ def pack_rows(spec: JobSpec, rows: Iterable[Any], task: Any = None) -> tuple[Job
                 if not isinstance(row, Mapping):
                     raise InvalidArgument(f"the arguments of {spec} are {shown(row)}", "give a dictionary")
                 row, own = task._prepare((), row, False, has_inputs)
-                headers.update(own)
+                merge_headers(headers, own)
             return values.pack(row)
         except InvalidArgument as error:
             if task is None:

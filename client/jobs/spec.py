@@ -20,6 +20,7 @@ from ...protocol.headers import (
     SET_BY_CLIENTS,
     TASK,
     TIME_LIMIT,
+    merge_headers,
     pool_option,
 )
 from ...protocol.job_needs import NEED_OPTIONS, pack_needs
@@ -138,7 +139,8 @@ class JobSpec(NamedTuple):
                     raise
                 raise InvalidArgument(f"job {len(bodies)} of {len(calls)}: {error.message}", error.hint) from error
             bodies.append(body)
-            headers |= own
+            if own:
+                merge_headers(headers, own)
         if "ranks" in self.features:
             warn_of_fortran_order(str(self), bodies)
         spec = self.with_headers(headers)

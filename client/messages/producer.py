@@ -89,11 +89,7 @@ class _JsonEncoder:
         try:
             return self._builtin_encoder.encode(value).encode(errors="backslashreplace")
         except TypeError:
-            from ..values.json_events import to_json
-
-        def encode_event(value: Any) -> bytes:
-            text = json.dumps(value, allow_nan=False, ensure_ascii=False, separators=(",", ":"), default=to_json)
-            return text.encode(errors="backslashreplace")
+            from ..values.json_events import encode_event
 
         self.encode = encode_event
         return encode_event(value)

@@ -9,17 +9,21 @@ from __future__ import annotations
 import dataclasses
 import json
 import logging
-import typing
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta
+from enum import Enum
+from functools import partial
 from typing import Any, Final
 
 from ...common.errors import InvalidArgument
-from .plain_values import difference, fields_of, is_converted, is_model, to_plain
-from .rebuilding import Rebuilder, _filled_in, _hints_of_class, _is_time_of_pandas, _mismatch, _unwrapped
-from .type_checks import check_of, words_of
+from ...common.warnings import warn_once
+from ...common.zones import find_zone_name, warn_of_lost_zone
+from .converters.analysis import analyse
+from .plain_values import AS_STRINGS, EVENT, cache_by_class, difference, fields_of, is_model, list_field_names, to_plain
 
-JSON_TYPES: Final = frozenset({type(None), bool, int, float, str, list, dict})
+JSON_SCALARS: Final = frozenset({type(None), bool, int, float, str})
+JSON_TYPES: Final = JSON_SCALARS | {list, dict}
 CHANGES: Final = (
     "message.json(%s) will not read this event as it was sent: %s. Annotate each field with its exact class or a "
     "union, and avoid secret fields, one-way aliases, and code that changes a valid value. Or send a dictionary"
@@ -29,140 +33,154 @@ log = logging.getLogger("penstock")
 _warned: set[str] = set()
 
 
+def encode_event(value: Any) -> bytes:
+    """Return the JSON of a value. Raises TypeError, ValueError or RecursionError."""
+    try:
+        text = _encode(value)
+    except TypeError:  # `json` does not ask what to do with a key, such as a date.
+        text = _encode(_convert_keys(value))
+    return text.encode(errors="backslashreplace")
+
+
 def to_json(value: Any) -> Any:
     """Convert an object that `json.dumps` does not know. Raises TypeError or ValueError."""
-    plain, cls = _convert(value), type(value)
-    if _is_record(cls) and cls.__qualname__ not in _warned and (found := _find_change(value, plain)):
+    cls = type(value)
+    plain = _find_conversion(cls)(value, cls)
+    if not _is_record(cls) or analyse(cls).arrives_unchanged(value):
+        return plain
+    if cls.__qualname__ not in _warned and (change := _find_change(value, plain)):
         _warned.add(cls.__qualname__)
-        log.warning(CHANGES, cls.__name__, found)
+        log.warning(CHANGES, cls.__name__, change)
     return plain
+
+
+_encode: Final = json.JSONEncoder(allow_nan=False, ensure_ascii=False, separators=(",", ":"), default=to_json).encode
 
 
 def from_json(plain: Any, annotation: Any) -> Any:
     """Convert parsed JSON to the annotated type. Raises ValueError."""
     if _is_record(type(annotation)):
-        raise InvalidArgument(
-            "json() has got an event instead of its class", f"write json({type(annotation).__name__})"
-        )
+        hint = f"write json({type(annotation).__name__})"
+        raise InvalidArgument("json() has got an event instead of its class", hint)
     try:
-        return EventRebuilder(True).rebuild(plain, annotation, "the message")
+        return analyse(annotation).rebuild(plain, "the message", EVENT)
     except InvalidArgument as error:
         raise ValueError(str(error)) from None
 
 
-def _is_record(cls: Any) -> bool:
-    return isinstance(cls, type) and (is_model(cls) or dataclasses.is_dataclass(cls))
+@cache_by_class
+def _is_record(cls: type) -> bool:
+    return is_model(cls) or dataclasses.is_dataclass(cls)
 
 
-def _convert(value: Any) -> Any:
+# -- conversions to JSON -----------------------------------------------------------------------------------------------
+# Each takes a value, and the class of the event that it is part of, which warnings name.
+
+
+def _convert(value: Any, event: type) -> Any:
     cls = type(value)
+    return value if cls in JSON_SCALARS else _find_conversion(cls)(value, event)
+
+
+@cache_by_class
+def _find_conversion(cls: Any) -> Callable[[Any, type], Any]:
     if is_model(cls):
-        return value.model_dump(mode="json", by_alias=True, round_trip=True)
-    if is_converted(cls):
-        return _convert(fields_of(value) if _is_record(cls) else to_plain(value))
-    if isinstance(value, dict):
-        return {_convert(key): _convert(item) for key, item in value.items()}
-    if isinstance(value, list | tuple | set | frozenset):
-        return [*map(_convert, value)]
+        return _convert_model
+    if dataclasses.is_dataclass(cls):
+        return partial(_convert_dataclass, list_field_names(cls))
+    if issubclass(cls, Enum):
+        return lambda member, event: _convert(to_plain(member), event)
+    if issubclass(cls, AS_STRINGS):
+        return lambda value, event: str(value)
+    if issubclass(cls, dict):
+        return lambda items, event: {_convert(key, event): _convert(item, event) for key, item in items.items()}
+    if issubclass(cls, list | tuple | set | frozenset):
+        return lambda items, event: [_convert(item, event) for item in items]
+    return _convert_other
+
+
+def _convert_dataclass(names: tuple[str, ...], record: Any, event: type) -> dict[str, Any]:
+    plain = {}
+    for name in names:
+        item = getattr(record, name, dataclasses.MISSING)
+        if type(item) in JSON_SCALARS:
+            plain[name] = item
+        elif item is not dataclasses.MISSING:
+            plain[name] = _find_conversion(type(item))(item, event)
+    return plain
+
+
+def _convert_model(model: Any, event: type) -> Any:
+    for part in _walk(model):
+        if isinstance(part, datetime | time):
+            _check_zone(part, event)
+        elif is_model(type(part)) and (names := _list_computed_fields(type(part))):
+            warn_once(
+                f"send_json leaves out the computed fields of {type(part).__name__} ({names}): if a reader needs "
+                'them, write send_json(model.model_dump(mode="json"))'
+            )
+    return model.model_dump(mode="json", by_alias=True, round_trip=True)
+
+
+def _convert_other(value: Any, event: type) -> Any:
+    if isinstance(value, datetime | time):
+        _check_zone(value, event)
     if isinstance(value, date | time):
         return value.isoformat()
     if isinstance(value, timedelta):
         return value.total_seconds()
     if value is None or isinstance(value, str | int | float):
         return value
-    raise TypeError(f"Object of type {cls.__name__} is not JSON serializable")
+    raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable")
+
+
+def _convert_keys(value: Any) -> Any:
+    """Convert the keys of all dictionaries that `json` would encode by itself."""
+    if isinstance(value, dict):
+        return {_convert(key, type(key)): _convert_keys(item) for key, item in value.items()}
+    if isinstance(value, list | tuple):
+        return [*map(_convert_keys, value)]
+    return value
+
+
+# -- warnings ----------------------------------------------------------------------------------------------------------
+
+
+def _walk(value: Any) -> Iterator[Any]:
+    """Yield a value and all its parts that are not plain scalars."""
+    yield value
+    if _is_record(type(value)):
+        value = fields_of(value)
+    if isinstance(value, dict | list | tuple | set | frozenset):
+        for part in value.values() if isinstance(value, dict) else value:
+            if type(part) not in JSON_SCALARS:
+                yield from _walk(part)
+
+
+@cache_by_class
+def _list_computed_fields(model: Any) -> str:
+    return ", ".join(model.__pydantic_decorators__.computed_fields)
+
+
+def _check_zone(moment: datetime | time, event: type) -> None:
+    if moment.tzinfo is not None and (zone_name := find_zone_name(moment)):
+        warn_of_lost_zone(f"the event {event.__name__}" if _is_record(event) else "an event", zone_name)
 
 
 def _find_change(value: Any, plain: Any) -> str:
     """Describe what differs when the event's own class reads it, or return ""."""
-    cls, parsed = type(value), json.loads(json.dumps(plain, allow_nan=False))
+    cls = type(value)
+    parsed = json.loads(json.dumps(plain, allow_nan=False))
     try:
-        arrived = EventRebuilder(True).rebuild(parsed, cls, cls.__name__)
+        arrived = analyse(cls).rebuild(parsed, cls.__name__, EVENT)
     except Exception as error:  # A validator or `__post_init__` may raise anything.
         return str(error)
-    return difference(value, arrived, cls.__name__, _is_json_form)
+    return difference(value, arrived, cls.__name__, partial(_is_json_form, cls))
 
 
-def _is_json_form(sent: Any, arrived: Any) -> bool:
+def _is_json_form(event: type, sent: Any, arrived: Any) -> bool:
     """Return whether a value has stayed plain JSON, which an annotation such as `Any` or `str` allows."""
     with suppress(TypeError):
         is_plain = type(arrived) in JSON_TYPES and type(sent) not in JSON_TYPES
-        return is_plain and json.loads(json.dumps(_convert(sent))) == arrived
+        return is_plain and json.loads(json.dumps(_convert(sent, event))) == arrived
     return False
-
-
-class EventRebuilder(Rebuilder):
-    """Rebuilds events. It ignores unknown fields, so that senders can add some, and it never guesses a class."""
-
-    def _rebuild(self, plain: Any, annotation: Any, cls: Any, inner: tuple[Any, ...], where: str) -> Any:
-        if _is_time_of_pandas(cls):
-            return cls(self.rebuild(plain, datetime if issubclass(cls, datetime) else timedelta, where))
-        if cls is timedelta and type(plain) in (int, float):
-            return timedelta(seconds=plain)
-        made = super()._rebuild(plain, annotation, cls, inner, where)
-        is_unchecked = isinstance(cls, type) and cls is not Any and check_of(cls) is None
-        if is_unchecked and not (typing.is_typeddict(cls) or isinstance(made, cls)):
-            raise _mismatch(plain, annotation, where, TypeError("JSON cannot be converted to this class"))
-        return made
-
-    def _union(self, plain: Any, annotation: Any, where: str) -> Any:
-        """Rebuild a union. Of several classes, take the one that has all the fields, or else the one with the tag."""
-        members = [_unwrapped(each) for each in typing.get_args(annotation)]
-        records = [each for each in members if _is_record(typing.get_origin(each) or each)]
-        if len(records) < 2 or not isinstance(plain, dict):
-            return super()._union(plain, annotation, where)
-        fitting, tagged, reasons = [], [], []
-        for member in records:
-            try:
-                made = self.rebuild(plain, member, where)
-            except InvalidArgument as error:
-                reasons.append(f"as {words_of(member)}, {error}")
-                continue
-            known = made.model_fields_set if is_model(type(made)) else fields_of(made).keys() & plain.keys()
-            if len(known) >= len(plain):
-                fitting.append(made)
-            elif any(
-                typing.get_origin(_hints_of_class(typing.get_origin(member) or member).get(name)) is typing.Literal
-                for name in known
-            ):
-                tagged.append(made)
-            else:
-                reasons.append(f"{words_of(member)} has no field {', '.join(sorted(plain.keys() - known))}")
-        best = [each for each in fitting if len(fields_of(each)) == len(plain)] or fitting or tagged
-        if len(best) > 1:
-            names = " and ".join(type(each).__name__ for each in best)
-            raise InvalidArgument(f"{where} fits {names}", 'give each class a field such as `kind: Literal["paid"]`')
-        if not best and not any(dict in (each, typing.get_origin(each)) for each in members):
-            raise InvalidArgument(f"{where} fits no class: {'; '.join(reasons)}")
-        return best[0] if best else plain
-
-    def _key(self, key: Any, annotation: Any, where: str) -> Any:
-        try:
-            return super()._key(key, annotation, where)
-        except InvalidArgument:  # JSON has only strings as keys, also for floats and the numbers of enums.
-            with suppress(json.JSONDecodeError):
-                return super()._key(json.loads(key), annotation, where)
-            raise
-
-    def _model(self, plain: Any, model: Any) -> Any:
-        return model.model_validate_json(json.dumps(plain))
-
-    def _record(self, plain: Any, annotation: Any, cls: Any, where: str) -> Any:
-        if hasattr(cls, "__dataclass_fields__") and isinstance(plain, dict):
-            fields = dataclasses.fields(cls)
-            plain = {each.name: plain[each.name] for each in fields if each.name in plain}
-            for field in fields:
-                if field.name in plain and field.name not in _hints_of_class(cls):
-                    hint = "define or import that class at the top of the module, outside `if TYPE_CHECKING`"
-                    raise InvalidArgument(f"the type {field.type!r} of {where}.{field.name} cannot be found", hint)
-                if field.name not in plain and field.init and field.default is field.default_factory:  # It has neither.
-                    raise InvalidArgument(f"{where} lacks the field {field.name!r} of {cls.__name__}")
-        return super()._record(plain, annotation, cls, where)
-
-    def _find_variables(self, annotation: Any, cls: Any) -> dict[Any, Any]:
-        """Also resolve the type variables of base classes, as in `class Paid(Envelope[Payment])`."""
-        given = super()._find_variables(annotation, cls)
-        for base in (base for each in cls.__mro__ for base in vars(each).get("__orig_bases__", ())):
-            inherited = super()._find_variables(base, typing.get_origin(base))
-            given = {name: _filled_in(hint, given) for name, hint in inherited.items()} | given
-        return given

@@ -1,6 +1,6 @@
 """Turns dataclasses, pydantic models, enums, UUIDs, decimals and paths into plain values that msgpack can send.
 
-`rebuilding.py` does the opposite, guided by annotations. Plain values do not say what they were, so `difference` is
+`converters/` does the opposite, guided by annotations. Plain values do not say what they were, so `difference` is
 used to refuse a value that would arrive as something else. This module never imports pydantic.
 """
 
@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import dataclasses
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from datetime import datetime, timedelta
 from decimal import Decimal
 from enum import Enum
-from functools import partial
+from functools import lru_cache, partial
 from pathlib import PurePath
-from typing import Any, Final, Literal
+from typing import Any, Final, Literal, NamedTuple, TypeVar
 from uuid import UUID
 
 from ...common.errors import InvalidArgument
@@ -24,13 +24,49 @@ AS_STRINGS: Final = (UUID, Decimal, PurePath)
 SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
 
 Fields = Literal["all", "needed", "set"]
+T = TypeVar("T")
+
+NEWER_FORMS: Final = "+"  # Among the `classes` of a reading, this asks for the conversions of `NewerForm`.
+UNRESTORABLE: Final = "?"  # This precedes the name of a lost class that cannot be restored.
 
 
+class Reading(NamedTuple):
+    """How a plain value is read.
+
+    `is_json` is true for a value that somebody has written, and false for the result of `to_plain`. `classes` has the
+    names of the named tuples, and of `Counter` and `OrderedDict`, that the sender has passed.
+    """
+
+    is_json: bool
+    is_event: bool = False
+    classes: Container[str] = ()
+
+
+class _AllClasses:
+    def __contains__(self, name: object) -> bool:
+        return True
+
+
+ALL_CLASSES: Final[Container[str]] = _AllClasses()
+
+PACKED: Final = Reading(is_json=False)
+JSON: Final = Reading(is_json=True)
+EVENT: Final = Reading(is_json=True, is_event=True)
+MARKED_RESULT: Final = Reading(is_json=False, classes=ALL_CLASSES)  # A mark cannot list the classes.
+
+
+def cache_by_class(function: Callable[[Any], T]) -> Callable[[Any], T]:
+    """Remember what a function returns for each class, because it is called for every value."""
+    return lru_cache(maxsize=1_000)(function)
+
+
+@cache_by_class
 def is_model(cls: type) -> bool:
     """Return whether a class is a model of pydantic 2."""
     return hasattr(cls, "__pydantic_validator__") and hasattr(cls, "model_dump")
 
 
+@cache_by_class
 def is_converted(cls: type) -> bool:
     """Return whether objects of this class are converted to plain values before they are sent."""
     return issubclass(cls, (*AS_STRINGS, Enum)) or dataclasses.is_dataclass(cls) or is_model(cls)
@@ -144,7 +180,12 @@ def _with_json_leaves(plain: Any) -> Any:
 def fields_of(value: Any) -> dict[str, Any]:
     if is_model(type(value)):
         return {name: getattr(value, name, None) for name in type(value).model_fields} | (value.model_extra or {})
-    return {field.name: getattr(value, field.name) for field in dataclasses.fields(value) if hasattr(value, field.name)}
+    return {name: getattr(value, name) for name in list_field_names(type(value)) if hasattr(value, name)}
+
+
+@cache_by_class
+def list_field_names(dataclass: Any) -> tuple[str, ...]:
+    return tuple([field.name for field in dataclasses.fields(dataclass)])
 
 
 def difference(sent: Any, arrived: Any, where: str, is_same: Callable[[Any, Any], bool] | None = None) -> str:

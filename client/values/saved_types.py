@@ -18,8 +18,8 @@ from typing import Any, Final
 
 from ...common.errors import InvalidArgument
 from ...protocol.values import pack, unpack, unpack_marked
-from .plain_values import SCALARS, difference, fields_of, is_converted, to_plain
-from .rebuilding import Rebuilder
+from .plain_values import PACKED, SCALARS, difference, fields_of, is_converted, to_plain
+from .rebuilding import find_converter
 
 log = logging.getLogger("penstock")
 
@@ -95,7 +95,7 @@ class SavedTypes:
         parts = [*map(self._rebuilt, _parts_of(plain, cls), cycle(shapes))] if shapes else []
         if cls in _CONTAINERS:
             return cls(parts)
-        return Rebuilder(False).rebuild(dict(parts) if shapes else plain, cls, "the saved value")
+        return find_converter(cls).rebuild(dict(parts) if shapes else plain, "the saved value", PACKED)
 
 
 def _parts_of(value: Any, cls: type) -> Any:

@@ -26,8 +26,8 @@ def check_of(annotation: Any) -> Check | None:
     if origin is typing.Annotated:
         return check_of(arguments[0])
     if origin in (dict, Mapping):
-        return _map_of(check_of(arguments[0]), check_of(arguments[1]))
-    if origin is tuple and arguments[1:] != (...,):
+        return _map_of(*map(check_of, arguments if len(arguments) == 2 else (Any, Any)))
+    if origin is tuple and arguments[1:] != (...,) and annotation is not typing.Tuple:  # noqa: UP006
         return _tuple_of([check_of(each) for each in arguments])
     if origin in _LISTS or origin in _SETS:
         fits = _is_list if origin in _LISTS else _is_set

@@ -10,8 +10,8 @@ from functools import cache
 from typing import Any, Final
 
 from ...client.types.job_errors import ARGUMENTS_MAX, SAVED_ERROR, WithoutInit, arguments_of, keep_pickle
+from ...client.values.annotations import hints_of
 from ...client.values.plain_values import is_converted
-from ...client.values.rebuilding import hints_of
 from ...common.errors import InvalidArgument, StorageFull, TooLarge
 from ...common.warnings import warn_once
 from ...protocol.large_values import InPieces, pack_stub
@@ -21,7 +21,7 @@ from ..tasks.job_metadata import JobMetadata
 from ..tasks.result_error import DID_RUN, PICKLE_HINT, ResultError, unsendable
 from ..tasks.saved_values import JobOrigin
 from ..tasks.task import Task
-from ..tasks.typed_results import pack_converted
+from ..tasks.typed_results import mark_lost_classes, pack_converted
 
 
 class Encoder:
@@ -32,6 +32,7 @@ class Encoder:
     def __init__(self, task: Task[..., Any] | None = None) -> None:
         self._task = task
         self._may_warn = task is not None
+        self.marks_classes = task is not None and task._returns is not None and task._returns.names_lost_class
 
     def pack(self, result: Any, record: bytes = b"") -> bytes | InPieces:
         """Serialize a result. Raises ResultError."""
@@ -42,7 +43,10 @@ class Encoder:
             _warn_of_enum(self._task, result)
         try:
             try:
-                return pack(result, InPieces)
+                data: bytes | InPieces = pack(result, InPieces)
+                if self.marks_classes and self._task is not None and self._task._returns is not None:
+                    return mark_lost_classes(data, result, self._task._returns, self._task.typed)
+                return data
             except InvalidArgument:
                 if self._task is None:
                     raise

@@ -200,9 +200,8 @@ class CallScope:
         answers = check_batch(task if call.package else call.name, self.value, len(places))
         self._store_record()
         zone_count = lost_zones.count
-        if not (
-            call.encoder.is_pickled or any(issubclass(it, BaseException | InPieces) for it in {*map(type, answers)})
-        ):
+        needs_encoder = call.encoder.is_pickled or call.encoder.marks_classes
+        if not (needs_encoder or any(issubclass(it, BaseException | InPieces) for it in {*map(type, answers)})):
             packed = pack_small(answers)
             if packed and max(map(len, packed)) <= min(origin.inline_max, origin.result_max):
                 if lost_zones.count != zone_count:

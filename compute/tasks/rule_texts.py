@@ -17,7 +17,7 @@ from numbers import Number
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final
 
-from ...client.values.rebuilding import hints_of
+from ...client.values.annotations import hints_of
 from ...client.values.type_checks import words_of
 
 ITEMS_MAX: Final = 1_000  # Only the first items of a large constant count.

@@ -2,7 +2,8 @@
 
 A task that is annotated `-> Order` but returns a dictionary must deliver that dictionary. So the submitter has to know
 whether a result was converted, while all other readers must see only the plain value. A converted result therefore
-has the mark that `protocol/values.py` describes.
+has the mark that `protocol/values.py` describes. A result that has merely lost a class such as `Counter` has the soft
+mark of `protocol/soft_marks.py`.
 """
 
 from __future__ import annotations
@@ -10,61 +11,118 @@ from __future__ import annotations
 from contextlib import suppress
 from decimal import Decimal
 from enum import Enum
-from typing import Any, Final, get_args, is_typeddict
+from typing import TYPE_CHECKING, Any, Final
 
-from ...client.values.plain_values import merged
-from ...client.values.rebuilding import Rebuilder, _hints_of_class, _is_named_tuple, _unwrapped, checked_plain
+from ...client.values.plain_values import (
+    ALL_CLASSES,
+    JSON,
+    MARKED_RESULT,
+    NEWER_FORMS,
+    PACKED,
+    UNRESTORABLE,
+    Reading,
+    merged,
+)
+from ...client.values.rebuilding import convert_checked
 from ...client.values.type_checks import words_of
 from ...common.errors import InvalidArgument
 from ...common.warnings import warn_once
 from ...protocol import values
-from .plain_arguments import is_left_plain
+from ...protocol.large_values import InPieces
 from .signature import Signature
+
+if TYPE_CHECKING:
+    from ...client.values.converters.base import Converter
 
 # msgpack always uses its longest header for values of this length, so they cannot be marked as converted.
 _LONG: Final = 1 << 16
+_UNMARKABLE: Final = Reading(is_json=False, classes={NEWER_FORMS})  # The result may or may not be converted.
+_WHERE: Final = "the result"
 
 
-def pack_converted(result: Any, annotation: Any) -> bytes:
+def pack_converted(result: Any, converter: Converter) -> bytes:
     """Convert a result to a plain value and pack it, using msgpack's longest header to mark it as converted.
 
     Raises InvalidArgument if the result cannot be converted.
     """
-    return values.pack_marked(checked_plain(result, annotation, "the result"))
+    plain, _ = convert_checked(result, converter, _WHERE, (MARKED_RESULT, PACKED))
+    return values.pack_marked(plain)
+
+
+def mark_lost_classes(data: bytes | InPieces, result: Any, converter: Converter, is_typed: bool) -> bytes | InPieces:
+    """Give a result that was packed as it is a soft mark, if it has lost a class that its reader can restore."""
+    from ...protocol.soft_marks import add_soft_mark  # Few tasks need it.
+
+    if not _can_restore(result, converter, is_typed):
+        return data
+    if isinstance(data, InPieces):  # The first two pieces are the outermost header and the start of the first item.
+        return data._replace(buffers=[add_soft_mark(b"".join(data.buffers[:2])), *data.buffers[2:]])
+    return add_soft_mark(data)
+
+
+def _can_restore(result: Any, converter: Converter, is_typed: bool) -> bool:
+    if all(name.startswith(UNRESTORABLE) for name in converter.find_lost_classes(result)):
+        return False
+    if not (is_typed or converter.needs_rebuilding):
+        return True
+    try:  # The reader would also check and convert the other parts.
+        convert_checked(result, converter, _WHERE, (MARKED_RESULT,))
+    except InvalidArgument:
+        return False
+    return True
 
 
 class Decoder:
-    """Rebuilds the values of one task's jobs for all readers. `returns` is the return annotation, or None.
+    """Rebuilds the values of one task's jobs for all readers. `returns` is the result's converter, or None.
 
     The methods raise InvalidArgument if a converted value does not fit its annotation.
     """
 
-    def __init__(self, returns: Any, is_typed: bool, signature: Signature | None) -> None:
+    def __init__(self, returns: Converter | None, is_typed: bool, signature: Signature | None) -> None:
         self.returns, self._is_typed, self._signature = returns, is_typed, signature
-        self._may_warn = not is_typed and _names_plain_enum(returns)
+        self._has_plain_enum = not is_typed and returns is not None and returns.names_plain_enum
+        self._may_warn_of_enum = self._has_plain_enum
+        self._may_warn_of_class = returns is not None and returns.names_lost_class
 
     def __call__(self, data: bytes) -> Any:
         """Unpack a job's result, and rebuild the object that the task returned."""
         value = self._decode(data)
-        if (
-            self._may_warn
-            and not values.is_marked(data)
-            and _can_be_marked(value)
-            and is_left_plain(value, self.returns)
-        ):
-            self._may_warn = False
-            warn_once(f"a result arrives as a plain value, and not as {words_of(self.returns)}: use @task(typed=True)")
+        if self._may_warn_of_enum and not values.is_marked(data) and _can_be_marked(value):
+            self._warn_of_enum(value)
+        if self._may_warn_of_class:
+            self._warn_of_class(value)
         return value
+
+    def _warn_of_enum(self, value: Any) -> None:
+        if self.returns is not None and self.returns.is_left_plain(value):
+            self._may_warn_of_enum = False
+            annotation = words_of(self.returns.annotation)
+            warn_once(f"a result arrives as a plain value, and not as {annotation}: use @task(typed=True)")
+
+    def _warn_of_class(self, value: Any) -> None:
+        if self.returns is not None and self.returns.has_lost_class(value):
+            self._may_warn_of_class = False
+            warn_once(
+                f"a result arrives as a plain value, and not as {words_of(self.returns.annotation)}, so convert it: "
+                "a named tuple, Counter or OrderedDict is rebuilt only if the task has returned one, in a pool of "
+                "0.10.0 or later"
+            )
 
     def _decode(self, data: bytes) -> Any:
         if self.returns is None:
             return values.unpack(data)
+        has_soft_mark = self.returns.names_lost_class and _may_have_soft_mark(data)
+        if not (self._is_typed or self.returns.needs_rebuilding):
+            plain = values.unpack(data)
+            return self.returns.restore(plain, ALL_CLASSES) if has_soft_mark else plain
+
         plain, is_converted = values.unpack_marked(data), values.is_marked(data)
-        is_plain = not is_converted and _can_be_marked(plain)
+        is_plain = not is_converted and not has_soft_mark and _can_be_marked(plain)
         if is_plain and not self._is_typed:
             return plain
+        reading = MARKED_RESULT if is_converted or has_soft_mark else _UNMARKABLE
         try:
-            return Rebuilder(is_plain).rebuild(plain, self.returns, "the result")
+            return self.returns.rebuild(plain, _WHERE, JSON if is_plain else reading)
         except InvalidArgument as error:
             if not is_converted:
                 return values.unpack(data)
@@ -76,10 +134,12 @@ class Decoder:
     def result(self, data: bytes, is_whole: bool) -> Any:
         """Return a result with its decimals and enums, or with all its types if `is_whole` is true."""
         value = self._decode(data) if is_whole else merged(values.unpack(data), self._decode(data), _decimal_or_enum)
-        if not self._is_typed and not values.is_marked(data):
+        if is_whole and self._may_warn_of_class:
+            self._warn_of_class(value)
+        if self._has_plain_enum and self.returns is not None and not values.is_marked(data):
             # A `StrEnum` or `IntEnum` is sent without a mark. A result that does not fit was returned as it is.
             with suppress(InvalidArgument):
-                return merged(value, Rebuilder(False).rebuild(value, self.returns, ""), _equal_enum)
+                return merged(value, self.returns.rebuild(value, "", PACKED), _equal_enum)
         return value
 
     def argument(self, name: str, plain: Any) -> Any:
@@ -93,13 +153,10 @@ class Decoder:
         return merged(plain, value[name], _decimal_or_enum if self._is_typed else _unless_number)
 
 
-def _names_plain_enum(hint: Any, depth: int = 8) -> bool:
-    """Return whether an annotation mentions an enum whose members are sent as plain strings or numbers."""
-    hint = _unwrapped(hint)
-    if isinstance(hint, type) and issubclass(hint, Enum):
-        return issubclass(hint, str | int | float)
-    inner = _hints_of_class(hint).values() if is_typeddict(hint) or _is_named_tuple(hint) else get_args(hint)
-    return isinstance(hint, Enum) or (depth > 0 and any(_names_plain_enum(each, depth - 1) for each in inner))
+def _may_have_soft_mark(data: bytes) -> bool:
+    from ...protocol.soft_marks import may_have_soft_mark  # Few tasks need it.
+
+    return may_have_soft_mark(data)
 
 
 def _decimal_or_enum(plain: Any, value: Any) -> Any:

@@ -1,0 +1,140 @@
+"""Reads annotations, in the spellings of `typing`, `typing_extensions` and the built-ins."""
+
+from __future__ import annotations
+
+import inspect
+import sys
+import types
+import typing
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any, Final
+
+UNIONS: Final = (typing.Union, types.UnionType)
+_WRAPPERS: Final = (typing.Annotated, typing.Final, typing.Required, typing.NotRequired)
+
+
+def hints_of(owner: Any, include_extras: bool = False) -> dict[str, Any]:
+    """Return the annotations of a function or class, omitting any that cannot be resolved at run time."""
+    with suppress(Exception):  # An annotation may be any expression, or even prose.
+        return typing.get_type_hints(owner, include_extras=include_extras)
+
+    hints: dict[str, Any] = {}
+    for source in reversed(owner.__mro__) if isinstance(owner, type) else [inspect.unwrap(owner)]:
+        namespace = getattr(source, "__globals__", None) or vars(sys.modules.get(source.__module__, types))
+        for name, annotation in _read_annotations(source).items():
+            holder = types.SimpleNamespace(__annotations__={name: annotation})
+            with suppress(Exception):
+                hints |= typing.get_type_hints(holder, namespace, include_extras=include_extras)
+    return hints
+
+
+def _read_annotations(source: Any) -> Mapping[str, Any]:
+    if sys.version_info >= (3, 14):  # reading annotations would evaluate them
+        from annotationlib import Format, get_annotations
+
+        return get_annotations(source, format=Format.FORWARDREF)
+    return inspect.get_annotations(source)
+
+
+def unwrap(annotation: Any) -> Any:
+    """Return the type behind `Annotated`, `NewType` and the `type` statement."""
+    while True:
+        if typing.get_origin(annotation) in _WRAPPERS:
+            annotation = typing.get_args(annotation)[0]
+        elif isinstance(annotation, typing.NewType):
+            annotation = annotation.__supertype__
+        elif _is_alias(annotation):
+            annotation = annotation.__value__
+        else:
+            return annotation
+
+
+def expand(annotation: Any) -> Any:
+    """Return the type behind `ReadOnly[...]` or an alias with arguments. Return any other annotation as it is."""
+    origin = typing.get_origin(annotation)
+    if _is_alias(origin):
+        variables = dict(zip(origin.__type_params__, typing.get_args(annotation), strict=False))
+        return fill_in(resolve_alias(origin) or origin.__value__, variables)
+    if getattr(origin, "_name", None) == "ReadOnly":
+        return typing.get_args(annotation)[0]
+    return annotation
+
+
+def resolve_alias(annotation: Any) -> Any:
+    """Return the type behind an alias whose value has names in quotes. Return None for any other annotation."""
+    if not _is_alias(annotation):
+        return None
+    holder = types.SimpleNamespace(__annotations__={"value": annotation.__value__})
+    namespace = vars(sys.modules.get(annotation.__module__, types)) | {annotation.__name__: annotation}
+    with suppress(Exception):
+        resolved = typing.get_type_hints(holder, namespace, include_extras=True)["value"]
+        return None if resolved == annotation.__value__ else resolved
+    return None
+
+
+def _is_alias(annotation: Any) -> bool:
+    return type(annotation).__name__ == "TypeAliasType"
+
+
+def find_variables(annotation: Any) -> dict[Any, Any]:
+    """Return the types that an annotation gives to the type variables of its class."""
+    parameters = getattr(typing.get_origin(annotation), "__parameters__", ())
+    return dict(zip(parameters, typing.get_args(annotation), strict=False))
+
+
+def find_inherited_variables(annotation: Any) -> dict[Any, Any]:
+    """Like `find_variables`, but include the variables of base classes, as in `class Paid(Envelope[Payment])`."""
+    variables = find_variables(annotation)
+    for cls in (typing.get_origin(annotation) or annotation).__mro__:
+        for base in vars(cls).get("__orig_bases__", ()):
+            inherited = {variable: fill_in(hint, variables) for variable, hint in find_variables(base).items()}
+            variables = inherited | variables
+    return variables
+
+
+def fill_in(hint: Any, variables: Mapping[Any, Any]) -> Any:
+    """Replace the type variables of a generic class in the annotation of one of its fields."""
+    if isinstance(hint, typing.TypeVar):
+        return variables.get(hint, Any)
+    parameters = getattr(hint, "__parameters__", ()) if typing.get_origin(hint) is not None else ()
+    if not (variables and parameters):
+        return hint
+    return hint[tuple(variables.get(parameter, Any) for parameter in parameters)]
+
+
+def replace_self(hint: Any, owner: Any) -> Any:
+    """Replace `Self` in the annotation of a field of the class `owner`."""
+    if hint is typing.Self:
+        return owner
+    arguments = typing.get_args(hint)
+    replaced = tuple(replace_self(argument, owner) for argument in arguments)
+    if all(new is old for new, old in zip(replaced, arguments, strict=True)):
+        return hint
+    origin: Any = typing.Union if typing.get_origin(hint) in UNIONS else typing.get_origin(hint)
+    return origin[replaced if len(replaced) > 1 else replaced[0]]
+
+
+def find_required_keys(typed_dict: Any) -> frozenset[str]:
+    """Return the keys that a TypedDict needs. Python does not see `NotRequired` in an annotation that is a string."""
+    optional_keys = set()
+    for name, hint in hints_of(typed_dict, include_extras=True).items():
+        while (origin := typing.get_origin(hint)) is typing.Annotated or getattr(origin, "_name", None) == "ReadOnly":
+            hint = typing.get_args(hint)[0]
+        if origin is typing.NotRequired:
+            optional_keys.add(name)
+    return frozenset(typed_dict.__required_keys__ - optional_keys)
+
+
+def is_typed_dict(cls: Any) -> bool:
+    """Return whether a class is a TypedDict. `typing.is_typeddict` does not know those of `typing_extensions`."""
+    return isinstance(cls, type) and issubclass(cls, dict) and hasattr(cls, "__required_keys__")
+
+
+def is_named_tuple(cls: Any) -> bool:
+    return isinstance(cls, type) and issubclass(cls, tuple) and hasattr(cls, "_fields")
+
+
+def is_time_of_pandas(cls: Any) -> bool:
+    pandas = sys.modules.get("pandas")
+    return any(cls is getattr(pandas, name, ...) for name in ("Timestamp", "Timedelta"))

@@ -1,0 +1,211 @@
+"""The converters for classes with annotated fields: dataclasses, named tuples and TypedDicts."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Container, Iterable
+from functools import cached_property
+from types import MemberDescriptorType
+from typing import Any
+
+from ....common.errors import InvalidArgument
+from ..annotations import (
+    fill_in,
+    find_inherited_variables,
+    find_required_keys,
+    find_variables,
+    hints_of,
+    replace_self,
+)
+from ..plain_values import Reading
+from ..type_checks import words_of
+from .base import Analyse, Converter, NewerForm, Part
+
+
+class RecordConverter(Converter):
+    """The base of the converters for classes with fields."""
+
+    @cached_property
+    def hints(self) -> dict[str, Any]:
+        """The annotations of the fields that can be resolved."""
+        return hints_of(self.cls)
+
+    @cached_property
+    def fields(self) -> dict[str, Converter]:
+        """The converters of those fields."""
+        variables = find_variables(self.annotation)
+        all_variables = find_inherited_variables(self.annotation)
+        fields = {}
+        for name, hint in self.hints.items():
+            try:
+                annotation = fill_in(hint, variables)
+                full_annotation = replace_self(fill_in(hint, all_variables), self.annotation)
+            except TypeError:  # For example, the class has a `ParamSpec`.
+                annotation = full_annotation = Any
+            fields[name] = self._analyse(annotation)
+            if full_annotation != annotation:
+                fields[name] = NewerForm(self._analyse(full_annotation), fields[name])
+        return fields
+
+    @property
+    def children(self) -> Iterable[Converter]:
+        return [*self.arguments, *self.fields.values()]
+
+    def get_field(self, name: str) -> Converter:
+        return self.fields.get(name) or self._analyse(Any)
+
+    def _rebuild_fields(
+        self, plain: Any, where: str, reading: Reading, nullable: Container[str] = ()
+    ) -> dict[str, Any]:
+        """Rebuild the values of a dictionary. The `nullable` fields may be None, whatever their annotations say."""
+        if not isinstance(plain, dict):
+            raise self.describe_mismatch(plain, where)
+        fields = self.fields
+        values = dict(plain)
+        for name, item in plain.items():
+            converter = fields.get(name)
+            if converter is None or type(item) in converter.kept_types or (item is None and name in nullable):
+                continue
+            values[name] = converter.rebuild(item, f"{where}.{name}", reading)
+        return values
+
+
+class TypedDictConverter(RecordConverter):
+    @cached_property
+    def _required_keys(self) -> frozenset[str]:
+        return find_required_keys(self.cls)
+
+    def _rebuild(self, plain: Any, where: str, reading: Reading) -> Any:
+        values = self._rebuild_fields(plain, where, reading)
+        if missing := self._required_keys - values.keys():
+            raise InvalidArgument(f"{where} needs the key {min(missing)!r}", f"give {words_of(self.annotation)}")
+        return self.cls(**values)
+
+    def list_parts(self, value: Any) -> Iterable[Part]:
+        if not isinstance(value, dict):
+            return ()
+        return [(converter, value[name]) for name, converter in self.fields.items() if name in value]
+
+    def restore(self, plain: Any, classes: Container[str]) -> Any:
+        if not self.names_lost_class or type(plain) is not dict:
+            return plain
+        return {name: self.get_field(name).restore(item, classes) for name, item in plain.items()}
+
+    def is_left_plain(self, value: Any) -> bool:
+        return any(converter.is_left_plain(item) for converter, item in self.list_parts(value))
+
+
+class NamedTupleConverter(RecordConverter):
+    def __init__(self, annotation: Any, analyse: Analyse) -> None:
+        super().__init__(annotation, analyse)
+        self.lost_class = self.cls.__name__
+
+    def _rebuild(self, plain: Any, where: str, reading: Reading) -> Any:
+        if isinstance(plain, list | tuple) and len(plain) <= len(self.cls._fields):
+            plain = dict(zip(self.cls._fields, plain, strict=False))
+        return self.cls(**self._rebuild_fields(plain, where, reading))
+
+    def list_parts(self, value: Any) -> Iterable[Part]:
+        if not isinstance(value, list | tuple):
+            return ()
+        return zip(map(self.get_field, self.cls._fields), value, strict=False)
+
+    def can_restore(self, plain: Any) -> bool:
+        return type(plain) in (tuple, list) and len(plain) == len(self.cls._fields)  # Tuples may be sent as lists.
+
+    def restore(self, plain: Any, classes: Container[str]) -> Any:
+        if not self.can_restore(plain):
+            return plain
+        items = plain
+        if self._has_part_with_lost_class:
+            items = [converter.restore(item, classes) for converter, item in self.list_parts(plain)]
+        # A subclass may check or change its arguments, which has already happened in the sender.
+        return tuple.__new__(self.cls, items) if self.lost_class in classes else type(plain)(items)
+
+    def is_left_plain(self, value: Any) -> bool:
+        return any(converter.is_left_plain(item) for converter, item in self.list_parts(value))
+
+
+class DataclassConverter(RecordConverter):
+    converts = True
+
+    def __init__(self, annotation: Any, analyse: Analyse) -> None:
+        super().__init__(annotation, analyse)
+        self._declared = {field.name: field for field in dataclasses.fields(self.cls)}
+        self._nullable = {name for name, field in self._declared.items() if field.default is None}
+        self._without_init = [name for name, field in self._declared.items() if not field.init]
+
+    def _rebuild(self, plain: Any, where: str, reading: Reading) -> Any:
+        if type(plain) is self.cls:
+            return plain
+        if isinstance(plain, dict) and not (plain.keys() == self._declared.keys() and self._is_resolved):
+            plain = self._select_fields(plain, where) if reading.is_event else self._refuse_unknown(plain, where)
+        values = self._rebuild_fields(plain, where, reading, self._nullable)
+        if self._only_stores_fields:
+            return self.cls(**values)
+
+        record = self.cls(**{name: item for name, item in values.items() if name not in self._without_init})
+        # `__post_init__` already ran in the sender, so restore the sent values rather than apply its changes twice.
+        for name, item in values.items():
+            if name in self._without_init or (name in self._declared and not reading.is_json):
+                object.__setattr__(record, name, item)
+        return record
+
+    def _refuse_unknown(self, plain: dict[str, Any], where: str) -> dict[str, Any]:
+        if self._declared and (unknown := plain.keys() - self._declared.keys()):
+            hint = f"its fields are {', '.join(self._declared)}"
+            raise InvalidArgument(f"{where} has no field {min(map(repr, unknown))}", hint)
+        return plain
+
+    def _select_fields(self, plain: dict[str, Any], where: str) -> dict[str, Any]:
+        """Return the known fields of an event. The others are ignored, so that senders can add some."""
+        for name, field in self._declared.items():
+            if name in plain and name not in self.hints:
+                hint = "define or import that class at the top of the module, outside `if TYPE_CHECKING`"
+                raise InvalidArgument(f"the type {field.type!r} of {where}.{name} cannot be found", hint)
+            has_default = field.default is not field.default_factory  # Otherwise both are MISSING.
+            if name not in plain and field.init and not has_default:
+                raise InvalidArgument(f"{where} lacks the field {name!r} of {self.cls.__name__}")
+        return {name: plain[name] for name in self._declared if name in plain}
+
+    @cached_property
+    def _is_resolved(self) -> bool:
+        return self._declared.keys() <= self.hints.keys()
+
+    @cached_property
+    def _only_stores_fields(self) -> bool:
+        """Whether calling the class runs none of the user's code, and merely stores all its fields."""
+        cls = self.cls
+        code = getattr(cls.__init__, "__code__", None)
+        if code is None or not code.co_filename.startswith("<string"):  # `dataclass` compiles it from a string.
+            return False
+        parameters = code.co_varnames[1 : code.co_argcount + code.co_kwonlyargcount]
+        is_generated = code.co_qualname.startswith("__create_fn__") and set(parameters) == self._declared.keys()
+        sets_plainly = cls.__setattr__ is object.__setattr__ or cls.__dataclass_params__.frozen
+        attributes = [vars(base).get(name) for base in cls.__mro__ for name in self._declared]
+        has_setter = any(hasattr(type(it), "__set__") and type(it) is not MemberDescriptorType for it in attributes)
+        has_hook = hasattr(cls, "__post_init__") or cls.__new__ is not object.__new__
+        return is_generated and sets_plainly and not has_setter and not has_hook and type(cls).__call__ is type.__call__
+
+    def list_parts(self, value: Any) -> Iterable[Part]:
+        if not isinstance(value, self.cls):
+            return ()
+        return [(self.get_field(name), getattr(value, name, None)) for name in self._declared]
+
+    def is_left_plain(self, value: Any) -> bool:
+        return isinstance(value, str | int | float | dict | list)
+
+    def arrives_unchanged(self, value: Any) -> bool:
+        if type(value) is not self.cls or not self._only_stores_fields or not self._is_resolved:
+            return False
+        if hasattr(value, "__dict__") and not value.__dict__.keys() <= self._declared.keys():
+            return False
+        for name, converter in self._declared_converters:
+            item = getattr(value, name, dataclasses.MISSING)
+            if type(item) not in converter.kept_types and not converter.arrives_unchanged(item):
+                return False
+        return True
+
+    @cached_property
+    def _declared_converters(self) -> list[tuple[str, Converter]]:
+        return [(name, self.get_field(name)) for name in self._declared]

@@ -1,0 +1,202 @@
+"""The converter for unions. Plain values do not say what they were, so it has to choose a member."""
+
+from __future__ import annotations
+
+import typing
+from collections.abc import Container, Iterable, Iterator
+from datetime import datetime
+from functools import cached_property
+from types import NoneType
+from typing import Any
+
+from ....common.errors import InvalidArgument
+from ..plain_values import ALL_CLASSES, Reading, fields_of
+from ..type_checks import words_of
+from .base import COLLECTIONS, Analyse, Converter, NewerForm, Part
+from .containers import MAPPINGS, SEQUENCES, SETS, DictSubclassConverter, ItemsConverter, MappingConverter
+from .records import DataclassConverter, NamedTupleConverter, RecordConverter
+from .scalars import ModelConverter
+
+
+class UnionConverter(Converter):
+    def __init__(self, annotation: Any, analyse: Analyse) -> None:
+        super().__init__(annotation, analyse)
+        members = typing.get_args(annotation)
+        if NoneType in members:
+            self.kept_types = frozenset({NoneType})
+        if len(members) == 2 and NoneType in members:
+            self.kept_types = frozenset({NoneType}).union(cls for cls in (int, float, str, bool) if cls in members)
+
+    @cached_property
+    def _members(self) -> list[Converter]:
+        """The members in the order in which they are tried, so that a string stays a string for `UUID | str`."""
+        return sorted(self.arguments, key=lambda member: member.needs_rebuilding or member.is_time)
+
+    @cached_property
+    def _event_members(self) -> list[Converter]:
+        """Like `_members`, but `datetime` follows `date`, because it would read a date as midnight."""
+        dates = [index for index, member in enumerate(self._members) if member.is_time and member.cls is not datetime]
+        position = max(dates, default=-1)
+        early_datetimes = [member for member in self._members[: position + 1] if member.cls is datetime]
+        members = [member for member in self._members[: position + 1] if member.cls is not datetime]
+        return [*members, *early_datetimes, *self._members[position + 1 :]]
+
+    @cached_property
+    def _records(self) -> list[Converter]:
+        return [member for member in self.arguments if isinstance(member, DataclassConverter | ModelConverter)]
+
+    def rebuild(self, plain: Any, where: str, reading: Reading) -> Any:
+        if type(plain) in self.kept_types:
+            return plain
+        if reading.is_event and len(self._records) > 1 and isinstance(plain, dict):
+            return self._choose_record(plain, where, reading)
+        members = self._event_members if reading.is_event else self._members
+        restoring = self._find_restoring(plain, reading.classes) if reading.classes else []
+        # The mark of a result does not say which class it had, and a wrong choice would be worse than a plain value.
+        is_ambiguous = len(restoring) > 1 or (reading.classes is ALL_CLASSES and self._records)
+        if restoring and is_ambiguous:
+            reading = reading._replace(classes=())
+            restoring = []
+
+        errors = {}
+        for member in (*restoring, *_list_candidates(members, plain, reading)):
+            try:
+                return member.rebuild(plain, where, reading)
+            except InvalidArgument as error:
+                if member.cls is not NoneType:
+                    errors[member] = error
+        raise errors.popitem()[1] if len(errors) == 1 else self.describe_mismatch(plain, where)
+
+    def _choose_record(self, plain: dict[str, Any], where: str, reading: Reading) -> Any:
+        """Rebuild an event as the class that has all its fields, or else as the class with its tag. Never guess."""
+        fitting, tagged, reasons = [], [], []
+        for member in self._records:
+            try:
+                record = member.rebuild(plain, where, reading)
+            except InvalidArgument as error:
+                reasons.append(f"as {words_of(member.annotation)}, {error}")
+                continue
+            is_model = isinstance(member, ModelConverter)
+            known_names = record.model_fields_set if is_model else fields_of(record).keys() & plain.keys()
+            if len(known_names) >= len(plain):
+                fitting.append(record)
+            elif self._has_tag(member, known_names):
+                tagged.append(record)
+            else:
+                unknown_names = ", ".join(sorted(plain.keys() - known_names))
+                reasons.append(f"{words_of(member.annotation)} has no field {unknown_names}")
+
+        best = [record for record in fitting if len(fields_of(record)) == len(plain)] or fitting or tagged
+        if len(best) > 1:
+            names = " and ".join(type(record).__name__ for record in best)
+            raise InvalidArgument(f"{where} fits {names}", 'give each class a field such as `kind: Literal["paid"]`')
+        return best[0] if best else self._read_as_dictionary(plain, where, reading, reasons)
+
+    def _has_tag(self, member: Converter, names: Iterable[str]) -> bool:
+        record = member if isinstance(member, RecordConverter) else self._model_records[member]
+        return any(typing.get_origin(record.hints.get(name)) is typing.Literal for name in names)
+
+    @cached_property
+    def _model_records(self) -> dict[Converter, RecordConverter]:
+        """The descriptions of the models' fields."""
+        return {member: RecordConverter(member.annotation, self._analyse) for member in self._records}
+
+    def _read_as_dictionary(self, plain: dict[str, Any], where: str, reading: Reading, reasons: list[str]) -> Any:
+        """Rebuild an event that fits none of the classes with another member of the union."""
+        for member in self._members:
+            if member not in self._records and member.cls is not Any:
+                try:
+                    return member.rebuild(plain, where, reading)
+                except InvalidArgument:
+                    continue
+        if any(member.cls is dict for member in self.arguments):
+            return plain
+        raise InvalidArgument(f"{where} fits no class: {'; '.join(reasons)}")
+
+    # -- lost classes --------------------------------------------------------------------------------------------------
+
+    def _find_restoring(self, plain: Any, classes: Container[str]) -> list[Converter]:
+        """Return the members that have one of these lost classes, and the shape of the value."""
+        members = [member for member in self.arguments if member.lost_class and member.lost_class in classes]
+        members = [member for member in members if member.can_restore(plain)]
+        return [*{member.cls: member for member in reversed(members)}.values()]
+
+    def restore(self, plain: Any, classes: Container[str]) -> Any:
+        if restoring := self._find_restoring(plain, classes):
+            return restoring[0].restore(plain, classes) if len(restoring) == 1 else plain
+        # The class may be further inside, as in `list[Point] | None`.
+        members = [member for member in self._find_shaped(plain) if member.names_lost_class]
+        return members[0].restore(plain, classes) if len(members) == 1 else plain
+
+    def _find_shaped(self, value: Any) -> list[Converter]:
+        """Return the members that could describe the parts of a value."""
+        members = [member for member in self.arguments if member.check is None or member.check(value)]
+        return [member for member in members if any(True for _ in member.list_parts(value))]
+
+    def list_parts(self, value: Any) -> Iterable[Part]:
+        return [(member, value) for member in self.arguments]
+
+    def has_lost_class(self, value: Any) -> bool:
+        members = [member for member in self.arguments if _may_describe(member, value)]
+        return bool(members) and all(member.has_lost_class(value) for member in members)
+
+    # -- other questions -----------------------------------------------------------------------------------------------
+
+    def is_left_plain(self, value: Any) -> bool:
+        members = [member for member in self.arguments if member.check is None or member.check(value)]
+        return value is not None and all(member.is_left_plain(value) for member in members)
+
+    def arrives_unchanged(self, value: Any) -> bool:
+        if type(value) in self.kept_types:
+            return True
+        members = [member for member in self.arguments if member.cls is not NoneType]
+        return len(members) == 1 and members[0].arrives_unchanged(value)
+
+
+def _list_candidates(members: list[Converter], plain: Any, reading: Reading) -> Iterator[Converter]:
+    """Yield the members to try. A member that accepts any value comes last, unless the value looks like its class."""
+    lenient: list[Converter] = []
+    for member in members:
+        if _is_foreign(member, reading):
+            if isinstance(plain, member.cls):
+                yield member
+        elif isinstance(member, NewerForm) and member.is_requested(reading):
+            lenient.append(member)
+            yield member.converter
+        elif _is_unlike(member, plain):
+            lenient.append(member)
+        else:
+            yield member
+    yield from lenient
+
+
+def _is_unlike(member: Converter, plain: Any) -> bool:
+    """Return whether a member would accept a value unchecked, although the value cannot be of its class."""
+    if isinstance(member, DictSubclassConverter):
+        return not isinstance(plain, dict)
+    if isinstance(member, MappingConverter | ItemsConverter) and member.check is None:
+        return not isinstance(plain, member.cls) and not isinstance(plain, COLLECTIONS)
+    if type(member) is not Converter or member.check is not None or not isinstance(member.cls, type):
+        return False
+    try:
+        return not isinstance(plain, member.cls)
+    except TypeError:  # `Any` and protocols refuse this test.
+        return False
+
+
+def _is_foreign(member: Converter, reading: Reading) -> bool:
+    """Return whether a member is a class that cannot be checked or rebuilt, such as `numpy.ndarray`."""
+    if type(member.annotation) is not type or member.check is not None or isinstance(member, NewerForm):
+        return False
+    if reading.is_event and isinstance(member, DictSubclassConverter):
+        return False
+    return not (member.needs_rebuilding or member.is_time or isinstance(member, NamedTupleConverter))
+
+
+def _may_describe(member: Converter, value: Any) -> bool:
+    """Return whether a value has the outer shape of a member."""
+    if member.check is not None:
+        return member.check(value)
+    if member.lost_class:
+        return member.has_lost_class(value) or isinstance(value, member.cls)
+    return member.cls in (Any, object, *MAPPINGS, *SEQUENCES, *SETS) or any(True for _ in member.list_parts(value))

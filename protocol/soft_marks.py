@@ -1,0 +1,102 @@
+"""Marks a packed result that was a named tuple, `Counter` or `OrderedDict`, or that contained one.
+
+Such a result is sent as its plain form, which is good enough for a reader that does not know the task. So it must not
+have the mark of `values.py`, for which such a reader raises an error. A *soft mark* is one header that is longer than
+necessary, too, but no earlier release looks for it. It is the outermost header if a middle length is free for that,
+and otherwise the header of one of the first items.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+ARRAY16, ARRAY32, MAP16, MAP32, EXT16, EXT32, STR16, UINT64 = b"\xdc\xdd\xde\xdf\xc8\xc9\xda\xcf"
+SKIPPED_MAX: Final = 64  # The most items at the start of a list that are searched for a header.
+
+# The sizes of the items that have no longer form here: None, booleans, floats and negative numbers.
+_FIXED_SIZES: Final = {0xC0: 1, 0xC2: 1, 0xC3: 1, 0xCA: 5, 0xCB: 9, 0xD0: 2, 0xD1: 3, 0xD2: 5, 0xD3: 9}
+# For each code that is followed by a number: the size of that number, and the code of the longer form.
+_NUMBERED: Final = {
+    0xCC: (1, UINT64), 0xCD: (2, UINT64), 0xCE: (4, UINT64), UINT64: (8, UINT64), 0xD9: (1, STR16), STR16: (2, STR16),
+    0xC7: (1, EXT32), EXT16: (2, EXT32), EXT32: (4, EXT32),
+    ARRAY16: (2, ARRAY32), ARRAY32: (4, ARRAY32), MAP16: (2, MAP32), MAP32: (4, MAP32),
+}  # fmt: skip
+_MIDDLE: Final = {ARRAY32: ARRAY16, MAP32: MAP16, EXT32: EXT16}
+_NEEDED_FROM: Final = {ARRAY16: 16, MAP16: 16, EXT16: 1 << 8, STR16: 1 << 8, UINT64: 1 << 32}
+
+
+class _Header(NamedTuple):
+    """A header at [start, end). Its `number` is a length, or the value of an integer."""
+
+    start: int
+    end: int
+    code: int
+    number: int
+    longer_code: int
+
+
+def add_soft_mark(data: bytes) -> bytes:
+    """Mark the bytes that start a packed container. If none of its first items allows that, return them as they are."""
+    outer = _read_header(data, 0)
+    if outer is None or outer.code in _MIDDLE:
+        return data
+    middle_code = _MIDDLE.get(outer.longer_code)
+    if middle_code is not None and outer.code != middle_code:
+        return _format_header(middle_code, outer.number) + data[outer.end :]
+
+    inner = _find_inner_header(data, outer)
+    if inner is None:
+        return data
+    longer = _format_header(inner.longer_code, inner.number)
+    front = data[: inner.start]
+    if outer.code == EXT16:  # The length of an extension counts bytes.
+        size = outer.number + len(longer) - (inner.end - inner.start)
+        front = _format_header(EXT16 if size < 1 << 16 else EXT32, size) + front[outer.end :]
+    return front + longer + data[inner.end :]
+
+
+def may_have_soft_mark(data: bytes) -> bool:
+    """Return whether a packed container is marked, or is so long that a mark would not show."""
+    outer = _read_header(data, 0)
+    if outer is None or outer.longer_code not in _MIDDLE:
+        return False
+    if _may_be_widened(outer):
+        return True
+    inner = _find_inner_header(data, outer) if outer.code in _NEEDED_FROM else None
+    return inner is not None and _may_be_widened(inner)
+
+
+def _may_be_widened(header: _Header) -> bool:
+    return header.code in _MIDDLE or header.number < _NEEDED_FROM.get(header.code, 0)
+
+
+def _find_inner_header(data: bytes, outer: _Header) -> _Header | None:
+    position = outer.end + (outer.code == EXT16)  # The length of an extension is followed by its type.
+    for _ in range(SKIPPED_MAX):
+        if position >= len(data):
+            break
+        if (header := _read_header(data, position)) is not None:
+            return header
+        if data[position] < 0xE0 and data[position] not in _FIXED_SIZES:
+            break
+        position += _FIXED_SIZES.get(data[position], 1)
+    return None
+
+
+def _read_header(data: bytes, start: int) -> _Header | None:
+    code = data[start]
+    if code in _NUMBERED:
+        size, longer_code = _NUMBERED[code]
+        end = start + 1 + size
+        return _Header(start, end, code, int.from_bytes(data[start + 1 : end], "big"), longer_code)
+    if 0xD4 <= code <= 0xD8:  # These codes stand for extensions of 1, 2, 4, 8 and 16 bytes.
+        return _Header(start, start + 1, code, 1 << (code - 0xD4), EXT32)
+    # The other short forms have their number in the code.
+    for first, end, longer_code in (0, 0x80, UINT64), (0x80, 0x90, MAP32), (0x90, 0xA0, ARRAY32), (0xA0, 0xC0, STR16):
+        if first <= code < end:
+            return _Header(start, start + 1, code, code - first, longer_code)
+    return None
+
+
+def _format_header(code: int, number: int) -> bytes:
+    return bytes([code]) + number.to_bytes(_NUMBERED[code][0], "big")
