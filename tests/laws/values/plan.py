@@ -26,7 +26,7 @@ class Plan:
     count: int = 50
     kind: str | None = None  # If this is set, all values are of one kind.
     only: int | None = None  # If this is set, only the value with this number is sent.
-    law: str | None = None  # If this is "executors", "tasks" or "events", only that law is checked.
+    law: str | None = None  # If this is "executors", "tasks", "events" or "annotations", only that law is checked.
 
     def __str__(self) -> str:
         return f"count={self.count}"

@@ -4,12 +4,13 @@ import shutil
 from pathlib import Path
 
 from ..stage import Stage
+from .annotations.run import check_annotations
 from .events import check_events
 from .executors import check_executors
 from .plan import Plan
 from .tasks import check_tasks
 
-CHECKS = {"executors": check_executors, "tasks": check_tasks, "events": check_events}
+CHECKS = {"executors": check_executors, "tasks": check_tasks, "events": check_events, "annotations": check_annotations}
 
 
 def play(plan: Plan, stage: Stage) -> dict[str, list[str]]:

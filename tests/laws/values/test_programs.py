@@ -16,6 +16,7 @@ REVEALING = {
     "edited": draw(1, count=20, kind="settings", law="executors"),
     "task": draw(1, count=12, kind="enum", law="tasks"),
     "event": draw(1, count=12, kind="enum", law="events"),
+    "carried": draw(1, count=40, law="annotations"),
 }
 
 
@@ -23,6 +24,11 @@ def test_generated_values_obey_the_laws(tmp_path):
     assert len({*map(PLAN.kind_of, PLAN.numbers)}) > 0.8 * len(KINDS)
     with Stage(tmp_path, Setup()) as stage:
         assert play(PLAN, stage) == {}
+
+
+def test_generated_annotations_deliver_what_pydantic_carries(tmp_path):
+    with Stage(tmp_path, Setup()) as stage:
+        assert play(draw(2, count=400, law="annotations"), stage) == {}
 
 
 @pytest.mark.long
