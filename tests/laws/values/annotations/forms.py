@@ -57,7 +57,7 @@ def draw_set(draw: Draw, depth: int) -> Form:
         (draw.spell("AbstractSet", "collections.abc.Set"), draw.pick("set", "frozenset")),
     )
     is_abstract = origin.endswith(("AbstractSet", "MutableSet", "abc.Set"))
-    return Form(f"{origin}[{item.hint}]", f"{cls}([{item.first}, {item.second}])", f"{cls}()", is_greedy=is_abstract)
+    return Form(f"{origin}[{item.hint}]", f"{cls}([{item.first}, {item.second}])", f"{cls}()", is_ambiguous=is_abstract)
 
 
 def draw_mapping(draw: Draw, depth: int) -> Form:
@@ -91,9 +91,9 @@ def draw_rare_container(draw: Draw, depth: int) -> Form:
 def draw_union(draw: Draw, depth: int) -> Form:
     left = draw_form(draw, depth)
     right = draw_form(draw, depth)
-    if left.is_greedy or right.is_greedy:
-        # The bytes do not say which member was meant. In every release, `Any` has taken the string of a date, and an
-        # abstract set has taken a list, whereas pydantic prefers the other member.
+    if left.is_ambiguous or right.is_ambiguous:
+        # The bytes do not say which member was meant. In every release, `Any` has taken the string of a date, `str`
+        # the literal of an enum, and an abstract set a list, whereas pydantic prefers the other member.
         return left
     hint = draw.pick(f"{left.hint} | {right.hint}", f"{draw.spell('Union')}[{left.hint}, {right.hint}]")
     first, second = draw.pick((left.first, right.first), (right.first, left.second), (right.second, left.first))

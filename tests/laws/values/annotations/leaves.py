@@ -53,12 +53,13 @@ def draw_enum(draw: Draw) -> Form:
 
 
 def draw_literal(draw: Draw) -> Form:
-    if draw.pick(True, False, False):
+    has_enums = draw.pick(True, False, False)
+    if has_enums:
         members = draw_enum(draw)
         first, second = members.first, members.second
     else:
         first, second = draw.pick(("'a'", "'b'"), ("'a'", "1"), ("4", "5"), ("True", "None"), ("0", "False"))
-    return Form(f"{draw.spell('Literal')}[{first}, {second}]", first, second)
+    return Form(f"{draw.spell('Literal')}[{first}, {second}]", first, second, is_ambiguous=has_enums)
 
 
 def draw_bare(draw: Draw) -> Form:
@@ -77,7 +78,7 @@ def draw_bare(draw: Draw) -> Form:
             "collections.OrderedDict(b=1, a=2)",
             "collections.OrderedDict()",
         ),
-        Form(draw.spell("Any", "object"), "{'a': [1.5]}", "'text'", is_greedy=True),
+        Form(draw.spell("Any", "object"), "{'a': [1.5]}", "'text'", is_ambiguous=True),
         Form(f"{draw.spell('Tuple', 'tuple')}[()]", "()", "()"),
     )
 

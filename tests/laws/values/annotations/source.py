@@ -17,7 +17,7 @@ class Form(NamedTuple):
     hint: str
     first: str
     second: str
-    is_greedy: bool = False  # Whether the annotation also takes the values of other members of a union.
+    is_ambiguous: bool = False  # Whether the bytes could not tell it from another member of a union.
 
 
 class Case(NamedTuple):
