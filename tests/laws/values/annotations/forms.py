@@ -172,8 +172,12 @@ def draw_generic(draw: Draw, depth: int) -> Form:
         name = draw.make_name("Crate")
         draw.define(f"{decorator}class {name}({hint}):", "    pass")
         hint = name
-    cls = hint if "pydantic" in bases else name
-    return Form(hint, f"{cls}(item={item.first}, others=[{item.second}])", f"{cls}(item={item.second}, others=[])")
+    elif "pydantic" in bases:
+        # Each subscript of a model may create a new class, so the annotation and the value share one.
+        name = draw.make_name("Crate")
+        draw.define(f"{name} = {hint}")
+        hint = name
+    return Form(hint, f"{name}(item={item.first}, others=[{item.second}])", f"{name}(item={item.second}, others=[])")
 
 
 def draw_recursive(draw: Draw, depth: int) -> Form:
