@@ -3,7 +3,7 @@
 Such a result is sent as its plain form, which is good enough for a reader that does not know the task. So it must not
 have the mark of `values.py`, for which such a reader raises an error. A *soft mark* is one header that is longer than
 necessary, too, but no earlier release looks for it. It is the outermost header if a middle length is free for that,
-and otherwise the header of one of the first items.
+and otherwise the header of one of the first items. So a converted result can have both marks.
 """
 
 from __future__ import annotations
@@ -38,10 +38,10 @@ class _Header(NamedTuple):
 def add_soft_mark(data: bytes) -> bytes:
     """Mark the bytes that start a packed container. If none of its first items allows that, return them as they are."""
     outer = _read_header(data, 0)
-    if outer is None or outer.code in _MIDDLE:
+    if outer is None or outer.longer_code not in _MIDDLE:
         return data
-    middle_code = _MIDDLE.get(outer.longer_code)
-    if middle_code is not None and outer.code != middle_code:
+    middle_code = _MIDDLE[outer.longer_code]
+    if outer.code not in (middle_code, outer.longer_code):
         return _format_header(middle_code, outer.number) + data[outer.end :]
 
     inner = _find_inner_header(data, outer)
@@ -49,20 +49,21 @@ def add_soft_mark(data: bytes) -> bytes:
         return data
     longer = _format_header(inner.longer_code, inner.number)
     front = data[: inner.start]
-    if outer.code == EXT16:  # The length of an extension counts bytes.
+    if outer.longer_code == EXT32:  # The length of an extension counts bytes.
         size = outer.number + len(longer) - (inner.end - inner.start)
-        front = _format_header(EXT16 if size < 1 << 16 else EXT32, size) + front[outer.end :]
+        front = _format_header(outer.code if size < 1 << 16 else EXT32, size) + front[outer.end :]
     return front + longer + data[inner.end :]
 
 
 def may_have_soft_mark(data: bytes) -> bool:
-    """Return whether a packed container is marked, or is so long that a mark would not show."""
+    """Return whether a packed container is marked, or has a first item so long that a mark would not show."""
     outer = _read_header(data, 0)
     if outer is None or outer.longer_code not in _MIDDLE:
         return False
-    if _may_be_widened(outer):
+    if outer.number < _NEEDED_FROM.get(outer.code, 0):
         return True
-    inner = _find_inner_header(data, outer) if outer.code in _NEEDED_FROM else None
+    has_room_outside = outer.code not in (outer.longer_code, _MIDDLE[outer.longer_code])
+    inner = None if has_room_outside else _find_inner_header(data, outer)
     return inner is not None and _may_be_widened(inner)
 
 
@@ -71,7 +72,7 @@ def _may_be_widened(header: _Header) -> bool:
 
 
 def _find_inner_header(data: bytes, outer: _Header) -> _Header | None:
-    position = outer.end + (outer.code == EXT16)  # The length of an extension is followed by its type.
+    position = outer.end + (outer.longer_code == EXT32)  # The length of an extension is followed by its type.
     for _ in range(SKIPPED_MAX):
         if position >= len(data):
             break

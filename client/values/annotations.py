@@ -25,8 +25,13 @@ def hints_of(owner: Any, include_extras: bool = False) -> dict[str, Any]:
         for name, annotation in _read_annotations(source).items():
             holder = types.SimpleNamespace(__annotations__={name: annotation})
             with suppress(Exception):
-                hints |= typing.get_type_hints(holder, namespace, include_extras=include_extras)
+                hints |= _evaluate(holder, namespace, include_extras)
     return hints
+
+
+def _evaluate(holder: Any, namespace: dict[str, Any], include_extras: bool) -> dict[str, Any]:
+    # Without local names, `typing` would reuse what `Optional["Node"]` has meant in another module.
+    return typing.get_type_hints(holder, namespace, {}, include_extras)
 
 
 def _read_annotations(source: Any) -> Mapping[str, Any]:
@@ -38,16 +43,12 @@ def _read_annotations(source: Any) -> Mapping[str, Any]:
 
 
 def unwrap(annotation: Any) -> Any:
-    """Return the type behind `Annotated`, `NewType` and the `type` statement."""
-    while True:
-        if typing.get_origin(annotation) in _WRAPPERS:
-            annotation = typing.get_args(annotation)[0]
-        elif isinstance(annotation, typing.NewType):
-            annotation = annotation.__supertype__
-        elif _is_alias(annotation):
-            annotation = annotation.__value__
-        else:
-            return annotation
+    """Return the type directly behind `Annotated`, `NewType` or an alias. Return any other annotation as it is."""
+    if typing.get_origin(annotation) in _WRAPPERS:
+        return typing.get_args(annotation)[0]
+    if isinstance(annotation, typing.NewType):
+        return annotation.__supertype__
+    return annotation.__value__ if _is_alias(annotation) else annotation
 
 
 def expand(annotation: Any) -> Any:
@@ -68,8 +69,8 @@ def resolve_alias(annotation: Any) -> Any:
     holder = types.SimpleNamespace(__annotations__={"value": annotation.__value__})
     namespace = vars(sys.modules.get(annotation.__module__, types)) | {annotation.__name__: annotation}
     with suppress(Exception):
-        resolved = typing.get_type_hints(holder, namespace, include_extras=True)["value"]
-        return None if resolved == annotation.__value__ else resolved
+        resolved = _evaluate(holder, namespace, include_extras=True)["value"]
+        return None if resolved is annotation or resolved == annotation.__value__ else resolved
     return None
 
 
@@ -117,13 +118,17 @@ def replace_self(hint: Any, owner: Any) -> Any:
 
 def find_required_keys(typed_dict: Any) -> frozenset[str]:
     """Return the keys that a TypedDict needs. Python does not see `NotRequired` in an annotation that is a string."""
-    optional_keys = set()
+    required_keys = set(typed_dict.__required_keys__)
     for name, hint in hints_of(typed_dict, include_extras=True).items():
         while (origin := typing.get_origin(hint)) is typing.Annotated or getattr(origin, "_name", None) == "ReadOnly":
             hint = typing.get_args(hint)[0]
         if origin is typing.NotRequired:
-            optional_keys.add(name)
-    return frozenset(typed_dict.__required_keys__ - optional_keys)
+            required_keys.discard(name)
+        elif origin is typing.Required and not typing.is_typeddict(
+            typed_dict
+        ):  # Released checks must not get stricter.
+            required_keys.add(name)
+    return frozenset(required_keys)
 
 
 def is_typed_dict(cls: Any) -> bool:

@@ -47,12 +47,12 @@ class _AllClasses:
         return True
 
 
-ALL_CLASSES: Final[Container[str]] = _AllClasses()
-
 PACKED: Final = Reading(is_json=False)
 JSON: Final = Reading(is_json=True)
 EVENT: Final = Reading(is_json=True, is_event=True)
-MARKED_RESULT: Final = Reading(is_json=False, classes=ALL_CLASSES)  # A mark cannot list the classes.
+# The marks of results cannot list the classes.
+MARKED_RESULT: Final = Reading(is_json=False, classes=_AllClasses())
+SOFTLY_MARKED_RESULT: Final = Reading(is_json=False, classes=_AllClasses())
 
 
 def cache_by_class(function: Callable[[Any], T]) -> Callable[[Any], T]:

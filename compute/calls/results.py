@@ -7,7 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from enum import EnumType
 from functools import cache
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from ...client.types.job_errors import ARGUMENTS_MAX, SAVED_ERROR, WithoutInit, arguments_of, keep_pickle
 from ...client.values.annotations import hints_of
@@ -21,7 +21,9 @@ from ..tasks.job_metadata import JobMetadata
 from ..tasks.result_error import DID_RUN, PICKLE_HINT, ResultError, unsendable
 from ..tasks.saved_values import JobOrigin
 from ..tasks.task import Task
-from ..tasks.typed_results import mark_lost_classes, pack_converted
+
+if TYPE_CHECKING:
+    from ..tasks.typed_results import ResultPacker
 
 
 class Encoder:
@@ -32,7 +34,13 @@ class Encoder:
     def __init__(self, task: Task[..., Any] | None = None) -> None:
         self._task = task
         self._may_warn = task is not None
-        self.marks_classes = task is not None and task._returns is not None and task._returns.names_lost_class
+        self._packer: ResultPacker | None = None
+        self.marks_classes = False  # Whether a result that needs no conversion may still need a mark.
+        if task is not None and task._returns is not None:
+            from ..tasks import typed_results  # Most tasks return plain values.
+
+            self._packer = typed_results.ResultPacker(task._returns, task.typed)
+            self.marks_classes = task._returns.names_lost_class
 
     def pack(self, result: Any, record: bytes = b"") -> bytes | InPieces:
         """Serialize a result. Raises ResultError."""
@@ -44,14 +52,14 @@ class Encoder:
         try:
             try:
                 data: bytes | InPieces = pack(result, InPieces)
-                if self.marks_classes and self._task is not None and self._task._returns is not None:
-                    return mark_lost_classes(data, result, self._task._returns, self._task.typed)
+                if self.marks_classes and self._packer is not None:
+                    return self._packer.mark_lost_classes(data, result)
                 return data
             except InvalidArgument:
                 if self._task is None:
                     raise
-                if self._task._returns is not None:
-                    return pack_converted(result, self._task._returns)
+                if self._packer is not None:
+                    return self._packer.pack_converted(result)
                 if is_converted(type(result)):
                     hint = f"annotate the task with `-> {type(result).__name__}`"
                     raise InvalidArgument("its type is not the return annotation of the task", hint) from None

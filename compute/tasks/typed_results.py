@@ -14,11 +14,11 @@ from enum import Enum
 from typing import TYPE_CHECKING, Any, Final
 
 from ...client.values.plain_values import (
-    ALL_CLASSES,
     JSON,
     MARKED_RESULT,
     NEWER_FORMS,
     PACKED,
+    SOFTLY_MARKED_RESULT,
     UNRESTORABLE,
     Reading,
     merged,
@@ -29,6 +29,7 @@ from ...common.errors import InvalidArgument
 from ...common.warnings import warn_once
 from ...protocol import values
 from ...protocol.large_values import InPieces
+from ...protocol.soft_marks import add_soft_mark, may_have_soft_mark
 from .signature import Signature
 
 if TYPE_CHECKING:
@@ -36,40 +37,46 @@ if TYPE_CHECKING:
 
 # msgpack always uses its longest header for values of this length, so they cannot be marked as converted.
 _LONG: Final = 1 << 16
-_UNMARKABLE: Final = Reading(is_json=False, classes={NEWER_FORMS})  # The result may or may not be converted.
+_WITHOUT_CLASSES: Final = Reading(is_json=False, classes={NEWER_FORMS})
 _WHERE: Final = "the result"
 
 
-def pack_converted(result: Any, converter: Converter) -> bytes:
-    """Convert a result to a plain value and pack it, using msgpack's longest header to mark it as converted.
+class ResultPacker:
+    """Packs the results of a task so that its `Decoder` can rebuild them."""
 
-    Raises InvalidArgument if the result cannot be converted.
-    """
-    plain, _ = convert_checked(result, converter, _WHERE, (MARKED_RESULT, PACKED))
-    return values.pack_marked(plain)
+    def __init__(self, converter: Converter, is_typed: bool) -> None:
+        self._converter = converter
+        self._is_typed = is_typed
 
+    def pack_converted(self, result: Any) -> bytes:
+        """Convert a result to a plain value, and pack it with its marks. Raises InvalidArgument."""
+        readings = [_WITHOUT_CLASSES, PACKED]
+        if self._converter.names_lost_class and self._has_restorable_class(result):
+            readings.insert(0, MARKED_RESULT)
+        plain, reading = convert_checked(result, self._converter, _WHERE, readings)
+        data = values.pack_marked(plain)
+        return add_soft_mark(data) if reading is MARKED_RESULT else data
 
-def mark_lost_classes(data: bytes | InPieces, result: Any, converter: Converter, is_typed: bool) -> bytes | InPieces:
-    """Give a result that was packed as it is a soft mark, if it has lost a class that its reader can restore."""
-    from ...protocol.soft_marks import add_soft_mark  # Few tasks need it.
+    def mark_lost_classes(self, data: bytes | InPieces, result: Any) -> bytes | InPieces:
+        """Give a result that was packed as it is a soft mark, if it has lost a class that its reader can restore."""
+        if not self._has_restorable_class(result):
+            return data
+        if self._is_typed or self._converter.needs_rebuilding:  # The reader would also check and convert the rest.
+            try:
+                convert_checked(result, self._converter, _WHERE, [SOFTLY_MARKED_RESULT])
+            except InvalidArgument:
+                return data  # The reader warns of the plain value.
+        if isinstance(data, InPieces):  # The first two pieces are the outermost header and the start of an item.
+            return data._replace(buffers=[add_soft_mark(b"".join(data.buffers[:2])), *data.buffers[2:]])
+        return add_soft_mark(data)
 
-    if not _can_restore(result, converter, is_typed):
-        return data
-    if isinstance(data, InPieces):  # The first two pieces are the outermost header and the start of the first item.
-        return data._replace(buffers=[add_soft_mark(b"".join(data.buffers[:2])), *data.buffers[2:]])
-    return add_soft_mark(data)
-
-
-def _can_restore(result: Any, converter: Converter, is_typed: bool) -> bool:
-    if all(name.startswith(UNRESTORABLE) for name in converter.find_lost_classes(result)):
-        return False
-    if not (is_typed or converter.needs_rebuilding):
-        return True
-    try:  # The reader would also check and convert the other parts.
-        convert_checked(result, converter, _WHERE, (MARKED_RESULT,))
-    except InvalidArgument:
-        return False
-    return True
+    def _has_restorable_class(self, result: Any) -> bool:
+        """Return whether a result has a named tuple or a similar class. Warn of classes that cannot be restored."""
+        class_names = self._converter.find_lost_classes(result)
+        unrestorable = {name for name in class_names if name.startswith(UNRESTORABLE)}
+        for name in unrestorable:
+            warn_once(f"a result arrives as a plain value, and not as {name.removeprefix(UNRESTORABLE)}: convert it")
+        return class_names != unrestorable
 
 
 class Decoder:
@@ -111,18 +118,20 @@ class Decoder:
     def _decode(self, data: bytes) -> Any:
         if self.returns is None:
             return values.unpack(data)
-        has_soft_mark = self.returns.names_lost_class and _may_have_soft_mark(data)
+        has_soft_mark = self.returns.names_lost_class and may_have_soft_mark(data)
         if not (self._is_typed or self.returns.needs_rebuilding):
             plain = values.unpack(data)
-            return self.returns.restore(plain, ALL_CLASSES) if has_soft_mark else plain
+            return self.returns.restore(plain, SOFTLY_MARKED_RESULT.classes) if has_soft_mark else plain
 
         plain, is_converted = values.unpack_marked(data), values.is_marked(data)
         is_plain = not is_converted and not has_soft_mark and _can_be_marked(plain)
         if is_plain and not self._is_typed:
             return plain
-        reading = MARKED_RESULT if is_converted or has_soft_mark else _UNMARKABLE
+        reading = JSON if is_plain else _WITHOUT_CLASSES
+        if has_soft_mark:
+            reading = MARKED_RESULT if is_converted else SOFTLY_MARKED_RESULT
         try:
-            return self.returns.rebuild(plain, _WHERE, JSON if is_plain else reading)
+            return self.returns.rebuild(plain, _WHERE, reading)
         except InvalidArgument as error:
             if not is_converted:
                 return values.unpack(data)
@@ -151,12 +160,6 @@ class Decoder:
         except InvalidArgument:
             value = self._signature.from_plain({name: plain}, is_json=True)
         return merged(plain, value[name], _decimal_or_enum if self._is_typed else _unless_number)
-
-
-def _may_have_soft_mark(data: bytes) -> bool:
-    from ...protocol.soft_marks import may_have_soft_mark  # Few tasks need it.
-
-    return may_have_soft_mark(data)
 
 
 def _decimal_or_enum(plain: Any, value: Any) -> Any:

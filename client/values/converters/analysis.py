@@ -46,7 +46,8 @@ def _make_converter(annotation: Any) -> Converter:
     try:
         if (resolved := resolve_alias(annotation)) is not None:
             return NewerForm(_make_converter(resolved), _make_converter(annotation.__value__))
-        annotation = unwrap(annotation)
+        if (inner := unwrap(annotation)) is not annotation:
+            return _make_converter(inner)
         if (expanded := expand(annotation)) is not annotation:
             return NewerForm(_make_converter(expanded), analyse(Any))
         converter = _choose_class(annotation)(annotation, analyse)

@@ -141,6 +141,15 @@ class Converter:
 
     # -- looking at values ---------------------------------------------------------------------------------------------
 
+    def has_shape(self, value: Any) -> bool:
+        """Return whether a value, or the value that it is the plain form of, may belong to this annotation."""
+        if self.check is not None:
+            return self.check(value)
+        try:
+            return isinstance(value, self.cls)
+        except TypeError:  # `Any`, type variables and protocols refuse this test.
+            return True
+
     def list_parts(self, value: Any) -> Iterable[Part]:
         """Return the items or fields of a value, or nothing if the value has another shape than the annotation."""
         return ()
@@ -211,6 +220,9 @@ class NewerForm(Converter):
 
     def restore(self, plain: Any, classes: Container[str]) -> Any:
         return self.converter.restore(plain, classes) if classes and self.names_lost_class else plain
+
+    def has_shape(self, value: Any) -> bool:
+        return self.converter.has_shape(value)
 
     def list_parts(self, value: Any) -> Iterator[Part]:
         yield self.converter, value

@@ -42,6 +42,9 @@ class ItemsConverter(Converter):
             return typing.cast(Iterable[Any], plain)
         return [converter.rebuild(item, f"{where}[{index}]", reading) for index, item in enumerate(plain)]
 
+    def has_shape(self, value: Any) -> bool:
+        return super().has_shape(value) or (self.check is None and isinstance(value, COLLECTIONS))
+
     def list_parts(self, value: Any) -> Iterable[Part]:
         return zip(repeat(self._item), value) if isinstance(value, COLLECTIONS) else ()
 
@@ -115,6 +118,9 @@ class MappingConverter(Converter):
                     return self._key.rebuild(json.loads(key), where, reading)
             raise
 
+    def has_shape(self, value: Any) -> bool:
+        return isinstance(value, dict) and (self.check is None or self.check(value))
+
     def list_parts(self, value: Any) -> Iterator[Part]:
         for key, item in value.items() if isinstance(value, dict) else ():
             yield self._key, key
@@ -168,6 +174,9 @@ class SubclassConverter(Converter):
     def __init__(self, annotation: Any, analyse: Analyse) -> None:
         super().__init__(annotation, analyse)
         self.lost_class = UNRESTORABLE + self.cls.__name__
+
+    def has_shape(self, value: Any) -> bool:
+        return self.has_lost_class(value) or isinstance(value, self.cls)
 
     def has_lost_class(self, value: Any) -> bool:
         return type(value) in (dict, list, tuple) and issubclass(self.cls, type(value))

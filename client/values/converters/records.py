@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import typing
 from collections.abc import Container, Iterable
 from functools import cached_property
 from types import MemberDescriptorType
@@ -43,13 +44,16 @@ class RecordConverter(Converter):
             except TypeError:  # For example, the class has a `ParamSpec`.
                 annotation = full_annotation = Any
             fields[name] = self._analyse(annotation)
-            if full_annotation != annotation:
+            if repr(full_annotation) != repr(annotation):  # Not all annotations can be compared.
                 fields[name] = NewerForm(self._analyse(full_annotation), fields[name])
         return fields
 
     @property
     def children(self) -> Iterable[Converter]:
         return [*self.arguments, *self.fields.values()]
+
+    def has_shape(self, value: Any) -> bool:
+        return isinstance(value, dict)
 
     def get_field(self, name: str) -> Converter:
         return self.fields.get(name) or self._analyse(Any)
@@ -74,6 +78,11 @@ class TypedDictConverter(RecordConverter):
     @cached_property
     def _required_keys(self) -> frozenset[str]:
         return find_required_keys(self.cls)
+
+    def has_shape(self, value: Any) -> bool:
+        if not isinstance(value, dict) or not self._required_keys <= value.keys():
+            return False
+        return all(field.has_shape(item) for field, item in self.list_parts(value) if field.cls is typing.Literal)
 
     def _rebuild(self, plain: Any, where: str, reading: Reading) -> Any:
         values = self._rebuild_fields(plain, where, reading)
@@ -104,6 +113,9 @@ class NamedTupleConverter(RecordConverter):
         if isinstance(plain, list | tuple) and len(plain) <= len(self.cls._fields):
             plain = dict(zip(self.cls._fields, plain, strict=False))
         return self.cls(**self._rebuild_fields(plain, where, reading))
+
+    def has_shape(self, value: Any) -> bool:
+        return isinstance(value, list | tuple | dict)
 
     def list_parts(self, value: Any) -> Iterable[Part]:
         if not isinstance(value, list | tuple):
@@ -186,6 +198,9 @@ class DataclassConverter(RecordConverter):
         has_setter = any(hasattr(type(it), "__set__") and type(it) is not MemberDescriptorType for it in attributes)
         has_hook = hasattr(cls, "__post_init__") or cls.__new__ is not object.__new__
         return is_generated and sets_plainly and not has_setter and not has_hook and type(cls).__call__ is type.__call__
+
+    def has_shape(self, value: Any) -> bool:
+        return isinstance(value, (dict, self.cls))
 
     def list_parts(self, value: Any) -> Iterable[Part]:
         if not isinstance(value, self.cls):

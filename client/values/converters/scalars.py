@@ -17,7 +17,7 @@ from uuid import UUID
 
 from ....common.units import duration_ms
 from ..plain_values import Reading, knows_names, merged, restore_unset, to_plain
-from .base import JSON_SCALARS, Analyse, Converter
+from .base import COLLECTIONS, JSON_SCALARS, Analyse, Converter
 
 log = logging.getLogger("penstock")
 
@@ -44,6 +44,9 @@ class LiteralConverter(Converter):
         # The option of the same type comes first, because 1 and True are equal.
         return next((option for option, plain_option in equal if type(plain_option) is type(plain)), equal[0][0])
 
+    def has_shape(self, value: Any) -> bool:
+        return self.converts or super().has_shape(value)
+
     def is_left_plain(self, value: Any) -> bool:
         return value is not None and len(self._members) == len(self._options)
 
@@ -56,6 +59,9 @@ class ClassConverter(Converter):
 
     converts = True
 
+    def has_shape(self, value: Any) -> bool:
+        return not isinstance(value, (dict, *COLLECTIONS))
+
     def is_left_plain(self, value: Any) -> bool:
         return isinstance(value, str | int | float | dict | list)
 
@@ -64,6 +70,9 @@ class EnumConverter(ClassConverter):
     @property
     def is_plain_enum(self) -> bool:
         return issubclass(self.cls, str | int | float)
+
+    def has_shape(self, value: Any) -> bool:
+        return True
 
     def _rebuild(self, plain: Any, where: str, reading: Reading) -> Any:
         return self.cls(tuple(plain) if isinstance(plain, list) else plain)
@@ -74,6 +83,9 @@ class EnumConverter(ClassConverter):
 
 class ModelConverter(ClassConverter):
     """Lets a model of pydantic validate its own fields."""
+
+    def has_shape(self, value: Any) -> bool:
+        return True
 
     def _rebuild(self, plain: Any, where: str, reading: Reading) -> Any:
         if type(plain) is self.cls:

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import typing
 from collections.abc import Container, Iterable, Iterator
-from datetime import datetime
+from datetime import datetime, timedelta
 from functools import cached_property
 from types import NoneType
 from typing import Any
 
 from ....common.errors import InvalidArgument
-from ..plain_values import ALL_CLASSES, Reading, fields_of
+from ..plain_values import MARKED_RESULT, Reading, fields_of
 from ..type_checks import words_of
-from .base import COLLECTIONS, Analyse, Converter, NewerForm, Part
-from .containers import MAPPINGS, SEQUENCES, SETS, DictSubclassConverter, ItemsConverter, MappingConverter
+from .base import Analyse, Converter, NewerForm, Part
+from .containers import DictSubclassConverter
 from .records import DataclassConverter, NamedTupleConverter, RecordConverter
 from .scalars import ModelConverter
 
@@ -52,8 +52,8 @@ class UnionConverter(Converter):
             return self._choose_record(plain, where, reading)
         members = self._event_members if reading.is_event else self._members
         restoring = self._find_restoring(plain, reading.classes) if reading.classes else []
-        # The mark of a result does not say which class it had, and a wrong choice would be worse than a plain value.
-        is_ambiguous = len(restoring) > 1 or (reading.classes is ALL_CLASSES and self._records)
+        # A converted result may also have been a dataclass, and a wrong choice would be worse than a plain value.
+        is_ambiguous = len(restoring) > 1 or (reading.classes is MARKED_RESULT.classes and self._records)
         if restoring and is_ambiguous:
             reading = reading._replace(classes=())
             restoring = []
@@ -104,7 +104,7 @@ class UnionConverter(Converter):
     def _read_as_dictionary(self, plain: dict[str, Any], where: str, reading: Reading, reasons: list[str]) -> Any:
         """Rebuild an event that fits none of the classes with another member of the union."""
         for member in self._members:
-            if member not in self._records and member.cls is not Any:
+            if member not in self._records and member.annotation is not Any:
                 try:
                     return member.rebuild(plain, where, reading)
                 except InvalidArgument:
@@ -129,22 +129,23 @@ class UnionConverter(Converter):
         return members[0].restore(plain, classes) if len(members) == 1 else plain
 
     def _find_shaped(self, value: Any) -> list[Converter]:
-        """Return the members that could describe the parts of a value."""
-        members = [member for member in self.arguments if member.check is None or member.check(value)]
-        return [member for member in members if any(True for _ in member.list_parts(value))]
+        return [member for member in self.arguments if member.has_shape(value)]
+
+    def has_shape(self, value: Any) -> bool:
+        return any(member.has_shape(value) for member in self.arguments)
 
     def list_parts(self, value: Any) -> Iterable[Part]:
         return [(member, value) for member in self.arguments]
 
     def has_lost_class(self, value: Any) -> bool:
-        members = [member for member in self.arguments if _may_describe(member, value)]
+        members = self._find_shaped(value)
         return bool(members) and all(member.has_lost_class(value) for member in members)
 
     # -- other questions -----------------------------------------------------------------------------------------------
 
     def is_left_plain(self, value: Any) -> bool:
-        members = [member for member in self.arguments if member.check is None or member.check(value)]
-        return value is not None and all(member.is_left_plain(value) for member in members)
+        members = self._find_shaped(value)
+        return value is not None and bool(members) and all(member.is_left_plain(value) for member in members)
 
     def arrives_unchanged(self, value: Any) -> bool:
         if type(value) in self.kept_types:
@@ -154,34 +155,33 @@ class UnionConverter(Converter):
 
 
 def _list_candidates(members: list[Converter], plain: Any, reading: Reading) -> Iterator[Converter]:
-    """Yield the members to try. A member that accepts any value comes last, unless the value looks like its class."""
-    lenient: list[Converter] = []
+    """Yield the members to try. A member that might accept a value without any check comes last."""
+    last_resorts = []
     for member in members:
         if _is_foreign(member, reading):
             if isinstance(plain, member.cls):
                 yield member
+        elif _is_unlikely(member, plain, reading):
+            last_resorts.append(member)
         elif isinstance(member, NewerForm) and member.is_requested(reading):
-            lenient.append(member)
             yield member.converter
-        elif _is_unlike(member, plain):
-            lenient.append(member)
+            last_resorts.append(member)
         else:
             yield member
-    yield from lenient
+    yield from last_resorts
 
 
-def _is_unlike(member: Converter, plain: Any) -> bool:
-    """Return whether a member would accept a value unchecked, although the value cannot be of its class."""
-    if isinstance(member, DictSubclassConverter):
-        return not isinstance(plain, dict)
-    if isinstance(member, MappingConverter | ItemsConverter) and member.check is None:
-        return not isinstance(plain, member.cls) and not isinstance(plain, COLLECTIONS)
-    if type(member) is not Converter or member.check is not None or not isinstance(member.cls, type):
-        return False
-    try:
-        return not isinstance(plain, member.cls)
-    except TypeError:  # `Any` and protocols refuse this test.
-        return False
+def _is_unlikely(member: Converter, plain: Any, reading: Reading) -> bool:
+    """Return whether a member should be tried only if no other member fits."""
+    is_written_for_task = reading.is_json and not reading.is_event
+    if member.cls is timedelta and type(plain) is str and not is_written_for_task:  # Python never sends it as text.
+        return True
+    if not reading.is_json:  # A job's body keeps lists and tuples apart, and its header names any `Counter`.
+        is_other_sequence = (member.cls, type(plain)) in ((list, tuple), (tuple, list))
+        if isinstance(member, DictSubclassConverter) or is_other_sequence:
+            return True
+    # A member with a check refuses wrong values by itself.
+    return member.check is None and not member.has_shape(plain)
 
 
 def _is_foreign(member: Converter, reading: Reading) -> bool:
@@ -191,12 +191,3 @@ def _is_foreign(member: Converter, reading: Reading) -> bool:
     if reading.is_event and isinstance(member, DictSubclassConverter):
         return False
     return not (member.needs_rebuilding or member.is_time or isinstance(member, NamedTupleConverter))
-
-
-def _may_describe(member: Converter, value: Any) -> bool:
-    """Return whether a value has the outer shape of a member."""
-    if member.check is not None:
-        return member.check(value)
-    if member.lost_class:
-        return member.has_lost_class(value) or isinstance(value, member.cls)
-    return member.cls in (Any, object, *MAPPINGS, *SEQUENCES, *SETS) or any(True for _ in member.list_parts(value))
