@@ -132,6 +132,9 @@ class TimeConverter(ClassConverter):
     converts = False
     is_time = True
 
+    def has_shape(self, value: Any) -> bool:
+        return isinstance(value, (str, self.cls)) or (self.cls is timedelta and isinstance(value, int | float))
+
     def _rebuild(self, plain: Any, where: str, reading: Reading) -> Any:
         if self.cls is timedelta and type(plain) in (int, float) and reading.is_event:
             return timedelta(seconds=plain)

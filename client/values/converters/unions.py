@@ -13,7 +13,7 @@ from ....common.errors import InvalidArgument
 from ..plain_values import MARKED_RESULT, Reading, fields_of
 from ..type_checks import words_of
 from .base import Analyse, Converter, NewerForm, Part
-from .containers import DictSubclassConverter
+from .containers import DictSubclassConverter, SubclassConverter
 from .records import DataclassConverter, NamedTupleConverter, RecordConverter
 from .scalars import ModelConverter
 
@@ -50,7 +50,6 @@ class UnionConverter(Converter):
             return plain
         if reading.is_event and len(self._records) > 1 and isinstance(plain, dict):
             return self._choose_record(plain, where, reading)
-        members = self._event_members if reading.is_event else self._members
         restoring = self._find_restoring(plain, reading.classes) if reading.classes else []
         # A converted result may also have been a dataclass, and a wrong choice would be worse than a plain value.
         is_ambiguous = len(restoring) > 1 or (reading.classes is MARKED_RESULT.classes and self._records)
@@ -59,13 +58,41 @@ class UnionConverter(Converter):
             restoring = []
 
         errors = {}
-        for member in (*restoring, *_list_candidates(members, plain, reading)):
+        for member in (*restoring, *self._list_candidates(plain, reading)):
             try:
                 return member.rebuild(plain, where, reading)
             except InvalidArgument as error:
                 if member.cls is not NoneType:
                     errors[member] = error
         raise errors.popitem()[1] if len(errors) == 1 else self.describe_mismatch(plain, where)
+
+    def _list_candidates(self, plain: Any, reading: Reading) -> Iterator[Converter]:
+        """Yield the members to try. A member that might take the value of another member comes last."""
+        last_resorts = []
+        for member in self._event_members if reading.is_event else self._members:
+            if _is_foreign(member, reading):
+                if isinstance(plain, member.cls):
+                    yield member
+            elif self._is_unlikely(member, plain, reading):
+                last_resorts.append(member)
+            elif isinstance(member, NewerForm) and member.is_requested(reading):
+                yield member.converter
+                last_resorts.append(member)
+            else:
+                yield member
+        yield from last_resorts
+
+    def _is_unlikely(self, member: Converter, plain: Any, reading: Reading) -> bool:
+        if isinstance(member, DictSubclassConverter | SubclassConverter):
+            # A job's header would have named the class. An event with the fields of a record is that record.
+            return not reading.is_event or bool(self._records)
+        is_written_for_task = reading.is_json and not reading.is_event
+        if member.cls is timedelta and type(plain) is str and not is_written_for_task:  # Python sends it as a number.
+            return True
+        if not reading.is_json and (member.cls, type(plain)) in ((list, tuple), (tuple, list)):
+            return True
+        refuses_by_itself = member.check is not None and bool(member.arguments)
+        return not refuses_by_itself and not member.has_shape(plain)
 
     def _choose_record(self, plain: dict[str, Any], where: str, reading: Reading) -> Any:
         """Rebuild an event as the class that has all its fields, or else as the class with its tag. Never guess."""
@@ -152,36 +179,6 @@ class UnionConverter(Converter):
             return True
         members = [member for member in self.arguments if member.cls is not NoneType]
         return len(members) == 1 and members[0].arrives_unchanged(value)
-
-
-def _list_candidates(members: list[Converter], plain: Any, reading: Reading) -> Iterator[Converter]:
-    """Yield the members to try. A member that might accept a value without any check comes last."""
-    last_resorts = []
-    for member in members:
-        if _is_foreign(member, reading):
-            if isinstance(plain, member.cls):
-                yield member
-        elif _is_unlikely(member, plain, reading):
-            last_resorts.append(member)
-        elif isinstance(member, NewerForm) and member.is_requested(reading):
-            yield member.converter
-            last_resorts.append(member)
-        else:
-            yield member
-    yield from last_resorts
-
-
-def _is_unlikely(member: Converter, plain: Any, reading: Reading) -> bool:
-    """Return whether a member should be tried only if no other member fits."""
-    is_written_for_task = reading.is_json and not reading.is_event
-    if member.cls is timedelta and type(plain) is str and not is_written_for_task:  # Python never sends it as text.
-        return True
-    if not reading.is_json:  # A job's body keeps lists and tuples apart, and its header names any `Counter`.
-        is_other_sequence = (member.cls, type(plain)) in ((list, tuple), (tuple, list))
-        if isinstance(member, DictSubclassConverter) or is_other_sequence:
-            return True
-    # A member with a check refuses wrong values by itself.
-    return member.check is None and not member.has_shape(plain)
 
 
 def _is_foreign(member: Converter, reading: Reading) -> bool:

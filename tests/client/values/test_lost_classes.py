@@ -1,0 +1,158 @@
+"""A named tuple, `Counter` or `OrderedDict` arrives with its class only if the sender has passed one."""
+
+from collections import Counter, defaultdict
+from dataclasses import dataclass
+from datetime import datetime
+from typing import NamedTuple
+from zoneinfo import ZoneInfo
+
+import numpy
+import pydantic
+import pytest
+
+from penstock import task
+from penstock.client.values.json_events import encode_event
+
+
+class Point(NamedTuple):
+    x: int
+    y: int
+
+
+class Size(NamedTuple):
+    width: int
+    height: int
+
+
+class Fit(NamedTuple):
+    weights: numpy.ndarray
+    loss: float
+
+
+@dataclass
+class Report:
+    words: Counter[str]
+
+
+def run(broker, client, function, *arguments, **options):
+    declared = task(queue=function.__name__, name=function.__name__, **options)(function)
+    job = declared.submit(client, *arguments)
+    broker.run_tasks(declared.queue, [declared])
+    return job
+
+
+def test_each_argument_gets_its_class_only_if_it_was_passed_with_it(broker, client):
+    def describe(point: Point, first: Counter[str], second: Counter[str]):
+        return [type(argument).__name__ for argument in (point, first, second)]
+
+    assert run(broker, client, describe, Point(1, 2), {}, Counter()).result() == ["Point", "dict", "Counter"]
+    assert run(broker, client, describe, (1, 2), Counter(), {}).result() == ["tuple", "Counter", "dict"]
+
+
+def test_the_fields_of_a_named_tuple_are_not_checked(broker, client):
+    def swap(point: Point) -> Point:
+        return Point(point.y, point.x)
+
+    assert run(broker, client, swap, Point("a", 1.5)).result()._asdict() == {"x": 1.5, "y": "a"}
+
+
+def test_the_jobs_of_an_array_keep_the_classes_of_all_their_arguments(broker, client):
+    @task(queue="areas", name="areas")
+    def describe(point: Point | None = None, size: Size | None = None):
+        return type(point or size).__name__
+
+    jobs = describe.submit_many(client, [{"point": Point(1, 2)}, {"size": Size(3, 4)}])
+    broker.run_tasks("areas", [describe])
+    assert jobs.results() == ["Point", "Size"]
+
+
+def test_the_results_of_a_batch_task_keep_their_class(broker, client):
+    @task(queue="counts", name="counts", batch=True)
+    def count(jobs) -> list[Counter[str]]:
+        return [Counter(job["text"]) for job in jobs]
+
+    jobs = count.submit_many(client, [{"text": "aab"}, {"text": "abcdefghijklmnopqrstuvwxyz"}])
+    broker.run_tasks("counts", [count])
+    total, other = jobs.results()
+    total.update(other)
+    assert total["a"] == 3
+
+
+@pytest.mark.slow
+def test_a_named_tuple_with_a_large_array_keeps_its_class(broker, client):
+    def fit(size: int) -> list[Fit]:
+        return [Fit(numpy.ones(size), 0.5)]
+
+    (result,) = run(broker, client, fit, 300_000).result()
+    assert (result.weights.sum(), result.loss) == (300_000, 0.5)
+
+
+def test_a_reader_without_the_task_gets_the_plain_result_without_a_warning(broker, client, caplog):
+    def locate() -> Point:
+        return Point(1, 2)
+
+    result = client.job(run(broker, client, locate).id).result()
+    assert (type(result), caplog.messages) == (tuple, [])
+
+
+@pytest.mark.parametrize("cls", [dict, Counter])
+def test_a_field_of_a_result_has_the_class_that_the_task_gave_it(broker, client, caplog, cls):
+    def report() -> Report:
+        return Report(cls(a=1))
+
+    assert type(run(broker, client, report).result().words) is cls
+    assert any("arrives as a plain value" in message for message in caplog.messages) == (cls is dict)
+
+
+def test_a_value_stays_plain_with_a_warning_if_two_named_tuples_fit(broker, client, caplog):
+    def measure() -> Point | Size:
+        return Size(3, 4)
+
+    assert type(run(broker, client, measure).result()) is tuple
+    assert "arrives as a plain value" in caplog.text
+
+
+def test_a_class_that_cannot_be_restored_causes_a_warning(broker, client, caplog):
+    def total(counts: defaultdict[str, int]):
+        return type(counts).__name__
+
+    assert run(broker, client, total, defaultdict(int)).result() == "dict"
+    assert "counts arrives as a plain value, and not as defaultdict" in caplog.text
+
+
+def test_the_computed_fields_of_a_nested_model_are_named_once(caplog):
+    class Line(pydantic.BaseModel):
+        cents: int
+
+        @pydantic.computed_field
+        @property
+        def euros(self) -> float:
+            return self.cents / 100
+
+    class Bill(pydantic.BaseModel):
+        lines: list[Line]
+
+    bodies = {encode_event(Bill(lines=[Line(cents=150)])) for _ in range(2)}
+    assert bodies == {b'{"lines":[{"cents":150}]}'}
+    assert len(caplog.messages) == caplog.text.count("computed fields of Line (euros)") == 1
+
+
+@pytest.mark.parametrize("base", [object, pydantic.BaseModel])
+def test_an_event_warns_once_of_its_lost_zone(caplog, base):
+    cls = type(f"Meeting{base.__name__}", (base,), {"__annotations__": {"start": datetime}})
+    cls = dataclass(cls) if base is object else cls
+    for zone in "UTC", "Europe/Berlin", "Europe/Berlin":
+        encode_event(cls(start=datetime(2026, 1, 2, tzinfo=ZoneInfo(zone))))
+    assert len(caplog.messages) == caplog.text.count("time zone Europe/Berlin") == 1
+
+
+def test_an_event_that_runs_code_of_its_own_is_still_compared_with_what_would_arrive(caplog):
+    @dataclass
+    class Doubled:
+        count: int
+
+        def __post_init__(self):
+            self.count *= 2
+
+    encode_event(Doubled(1))
+    assert "Doubled.count would arrive with another value" in caplog.text
