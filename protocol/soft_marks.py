@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-ARRAY16, ARRAY32, MAP16, MAP32, EXT16, EXT32, STR16, UINT64 = b"\xdc\xdd\xde\xdf\xc8\xc9\xda\xcf"
+ARRAY16, ARRAY32, MAP16, MAP32, EXT16, EXT32, STR16, BIN16, UINT64 = b"\xdc\xdd\xde\xdf\xc8\xc9\xda\xc5\xcf"
 SKIPPED_MAX: Final = 64  # The most items at the start of a list that are searched for a header.
 
 # The sizes of the items that have no longer form here: None, booleans, floats and negative numbers.
@@ -18,11 +18,11 @@ _FIXED_SIZES: Final = {0xC0: 1, 0xC2: 1, 0xC3: 1, 0xCA: 5, 0xCB: 9, 0xD0: 2, 0xD
 # For each code that is followed by a number: the size of that number, and the code of the longer form.
 _NUMBERED: Final = {
     0xCC: (1, UINT64), 0xCD: (2, UINT64), 0xCE: (4, UINT64), UINT64: (8, UINT64), 0xD9: (1, STR16), STR16: (2, STR16),
-    0xC7: (1, EXT32), EXT16: (2, EXT32), EXT32: (4, EXT32),
+    0xC4: (1, BIN16), BIN16: (2, BIN16), 0xC7: (1, EXT32), EXT16: (2, EXT32), EXT32: (4, EXT32),
     ARRAY16: (2, ARRAY32), ARRAY32: (4, ARRAY32), MAP16: (2, MAP32), MAP32: (4, MAP32),
 }  # fmt: skip
 _MIDDLE: Final = {ARRAY32: ARRAY16, MAP32: MAP16, EXT32: EXT16}
-_NEEDED_FROM: Final = {ARRAY16: 16, MAP16: 16, EXT16: 1 << 8, STR16: 1 << 8, UINT64: 1 << 32}
+_NEEDED_FROM: Final = {ARRAY16: 16, MAP16: 16, EXT16: 1 << 8, STR16: 1 << 8, BIN16: 1 << 8, UINT64: 1 << 32}
 
 
 class _Header(NamedTuple):

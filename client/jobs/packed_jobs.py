@@ -9,7 +9,6 @@ from typing import IO, Any, Final, Self
 
 from ...common.errors import InvalidArgument, shown
 from ...protocol import values
-from ...protocol.headers import merge_headers
 from ...protocol.large_values import LARGE_BYTES, Buffer
 from ...protocol.values import lost_zones
 from ..large.stubs import split_body
@@ -18,7 +17,7 @@ from ..types.checks import is_frame, iterable
 from .array_order import warn_of_fortran_order
 from .functions import function_job
 from .inputs import Handle, Inputs, contains, with_references
-from .spec import JobSpec
+from .spec import CallHeaders, JobSpec
 from .submit import PackedLabels, log
 
 MEMORY_BYTES: Final = 32 << 20  # Beyond this size, the jobs are moved to a temporary file.
@@ -145,7 +144,7 @@ def pack_rows(spec: JobSpec, rows: Iterable[Any], task: Any = None) -> tuple[Job
 
     If `task` is given, it checks and converts the arguments. Raises InvalidArgument.
     """
-    packed, headers, inputs = PackedJobs(), dict[str, Any](), dict[int, Inputs]()
+    packed, headers, inputs = PackedJobs(), CallHeaders(), dict[int, Inputs]()
     names = ("arguments", "dictionaries") if task else ("many_args", "values")
 
     def pack_fully(row: Any) -> bytes:
@@ -156,7 +155,7 @@ def pack_rows(spec: JobSpec, rows: Iterable[Any], task: Any = None) -> tuple[Job
                 if not isinstance(row, Mapping):
                     raise InvalidArgument(f"the arguments of {spec} are {shown(row)}", "give a dictionary")
                 row, own = task._prepare((), row, False, has_inputs)
-                merge_headers(headers, own)
+                headers.add(own)
             return values.pack(row)
         except InvalidArgument as error:
             if task is None:
@@ -192,7 +191,7 @@ def pack_rows(spec: JobSpec, rows: Iterable[Any], task: Any = None) -> tuple[Job
         spec.warn_of_zones(zone_count)
         rows = rows[len(packed) :]
     packed.extend(bodies())
-    spec = spec.with_headers(headers)
+    spec = spec.with_call_headers(headers)
     return spec.with_inputs([*map(inputs.get, range(len(packed)))]) if inputs else spec, packed
 
 
@@ -207,20 +206,20 @@ def pack_task_calls(spec: JobSpec, iterables: Sequence[Iterable[Any]]) -> tuple[
         return spec, bodies
 
     task, uses_mpi = spec.source, "ranks" in spec.features
-    headers: dict[str, Any] = {}
+    headers = CallHeaders()
 
     def pack_call(number: int, args: Sequence[Any], has_inputs: bool) -> bytes:
         try:
             row, call_headers = task._prepare(args, {}, True, has_inputs)
         except InvalidArgument as error:
             raise InvalidArgument(f"job {number}: {error.message}", error.hint) from error
-        headers.update(call_headers)
+        headers.add(call_headers)
         if uses_mpi:
             warn_of_fortran_order(str(spec), [row])
         return spec.pack_arguments(row)
 
     bodies, inputs = _pack_calls(calls, pack_call)
-    spec = spec.with_headers(headers)
+    spec = spec.with_call_headers(headers)
     return spec.with_inputs(inputs) if inputs else spec, bodies
 
 

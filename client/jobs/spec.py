@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -12,6 +13,7 @@ from ...common.errors import InvalidArgument, shown
 from ...common.warnings import warn_once
 from ...protocol import values
 from ...protocol.headers import (
+    CLASSES,
     COMMAND,
     FROM_PARENTS,
     IN_BATCHES,
@@ -20,7 +22,6 @@ from ...protocol.headers import (
     SET_BY_CLIENTS,
     TASK,
     TIME_LIMIT,
-    merge_headers,
     pool_option,
 )
 from ...protocol.job_needs import NEED_OPTIONS, pack_needs
@@ -72,13 +73,28 @@ class PackedJob(NamedTuple):
     args: dict[str, Any]
 
 
+class CallHeaders:
+    """Collects the headers that a task has asked for, one call after another.
+
+    If one job needs a header, all jobs of its array get it. The exception is CLASSES, which would change their values.
+    """
+
+    def __init__(self) -> None:
+        self.shared: dict[str, Any] = {}
+        self.classes: list[str] = []
+
+    def add(self, headers: dict[str, Any]) -> None:
+        self.classes.append(sys.intern(headers.pop(CLASSES, "")))
+        self.shared |= headers
+
+
 class JobSpec(NamedTuple):
     """Everything about a job except its arguments, so that one value serves a whole array.
 
     `options` are the user's job options, and `headers` are Penstock's own. `unpack` turns the bytes of a result into
     its value. `source` is the task object, which checks arguments, and `features` names its options that some
     destinations lack. `inputs` has the jobs whose results are arguments. `has_context` says that the `on_enqueue`
-    hooks have run.
+    hooks have run. `classes` has the header CLASSES of each job, or "", if the jobs of an array differ in it.
     """
 
     queue: str
@@ -91,6 +107,7 @@ class JobSpec(NamedTuple):
     features: Sequence[str] = ()
     inputs: Sequence[Source] = ()
     has_context: bool = False
+    classes: Sequence[str] = ()
 
     def __eq__(self, other: object) -> bool:
         """Compare equal to the task's name, which a mock of the client expects as `task` from `Task.submit`."""
@@ -101,6 +118,12 @@ class JobSpec(NamedTuple):
 
     def with_headers(self, more: Mapping[str, Any]) -> JobSpec:
         return self._replace(headers={**self.headers, **more}) if more else self
+
+    def with_call_headers(self, headers: CallHeaders) -> JobSpec:
+        spec = self.with_headers(headers.shared)
+        if len(set(headers.classes)) > 1:
+            return spec._replace(classes=headers.classes)
+        return spec.with_headers({CLASSES: headers.classes[0]}) if headers.classes and headers.classes[0] else spec
 
     def with_inputs(self, each: Sequence[Inputs | None]) -> JobSpec:
         """Add the parents that the arguments of each job refer to, after those that the options name."""
@@ -123,7 +146,7 @@ class JobSpec(NamedTuple):
         """
         task = self.source
         bodies: list[Any] = []
-        headers: dict[str, Any] = {}
+        headers = CallHeaders()
         inputs: list[Inputs | None] = [None] * len(calls)
         has_inputs = contains(calls[0][1] if len(calls) == 1 and not calls[0][0] else calls, Handle)
         for args, kwargs in calls:
@@ -139,11 +162,11 @@ class JobSpec(NamedTuple):
                     raise
                 raise InvalidArgument(f"job {len(bodies)} of {len(calls)}: {error.message}", error.hint) from error
             bodies.append(body)
-            if own:
-                merge_headers(headers, own)
+            if len(calls) > 1:
+                headers.add(own)
         if "ranks" in self.features:
             warn_of_fortran_order(str(self), bodies)
-        spec = self.with_headers(headers)
+        spec = self.with_headers(own) if len(calls) == 1 else self.with_call_headers(headers)
         return spec.with_inputs(inputs) if has_inputs else spec, bodies
 
     def for_rows(self, rows: Any) -> tuple[JobSpec, Iterable[Any]]:

@@ -28,6 +28,7 @@ T = TypeVar("T")
 
 NEWER_FORMS: Final = "+"  # Among the `classes` of a reading, this asks for the conversions of `NewerForm`.
 UNRESTORABLE: Final = "?"  # This precedes the name of a lost class that cannot be restored.
+PLAIN_FORM: Final = "="  # This precedes the name of a lost class if a value is plain although it is annotated with it.
 
 
 class Reading(NamedTuple):
@@ -95,7 +96,7 @@ def to_plain(value: Any, fields: Fields = "all") -> Any:
     if isinstance(value, AS_STRINGS):
         return str(value)
     if is_model(cls):
-        dumped = value.model_dump(by_alias=not knows_names(cls), exclude_unset=fields == "set", round_trip=True)
+        dumped = _dump_model(value, fields)
         return merged(_with_json_leaves(to_plain(dumped)), value, partial(_mark_unset, fields == "needed"))
     if dataclasses.is_dataclass(cls):
         return {name: to_plain(item, fields) for name, item in fields_of(value).items()}
@@ -107,6 +108,14 @@ def to_plain(value: Any, fields: Fields = "all") -> Any:
     if isinstance(value, set | frozenset) and SCALARS.issuperset(map(type, items)):
         return set(items) if isinstance(value, set) else frozenset(items)
     return tuple(items) if isinstance(value, tuple) else items
+
+
+def _dump_model(model: Any, fields: Fields) -> Any:
+    options = {"by_alias": not knows_names(type(model)), "exclude_unset": fields == "set", "round_trip": True}
+    try:
+        return model.model_dump(**options)
+    except TypeError:  # A set of dataclasses would become a set of dictionaries. JSON has a list instead.
+        return model.model_dump(mode="json", **options)
 
 
 def merged(plain: Any, value: Any, choose: Callable[[Any, Any], Any]) -> Any:

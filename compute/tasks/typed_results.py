@@ -19,7 +19,6 @@ from ...client.values.plain_values import (
     NEWER_FORMS,
     PACKED,
     SOFTLY_MARKED_RESULT,
-    UNRESTORABLE,
     Reading,
     merged,
 )
@@ -51,7 +50,7 @@ class ResultPacker:
     def pack_converted(self, result: Any) -> bytes:
         """Convert a result to a plain value, and pack it with its marks. Raises InvalidArgument."""
         readings = [_WITHOUT_CLASSES, PACKED]
-        if self._converter.names_lost_class and self._has_restorable_class(result):
+        if self._converter.names_lost_class and self._converter.find_restorable_classes(result, "a result"):
             readings.insert(0, MARKED_RESULT)
         plain, reading = convert_checked(result, self._converter, _WHERE, readings)
         data = values.pack_marked(plain)
@@ -59,7 +58,7 @@ class ResultPacker:
 
     def mark_lost_classes(self, data: bytes | InPieces, result: Any) -> bytes | InPieces:
         """Give a result that was packed as it is a soft mark, if it has lost a class that its reader can restore."""
-        if not self._has_restorable_class(result):
+        if not self._converter.find_restorable_classes(result, "a result"):
             return data
         if self._is_typed or self._converter.needs_rebuilding:  # The reader would also check and convert the rest.
             try:
@@ -69,14 +68,6 @@ class ResultPacker:
         if isinstance(data, InPieces):  # The first two pieces are the outermost header and the start of an item.
             return data._replace(buffers=[add_soft_mark(b"".join(data.buffers[:2])), *data.buffers[2:]])
         return add_soft_mark(data)
-
-    def _has_restorable_class(self, result: Any) -> bool:
-        """Return whether a result has a named tuple or a similar class. Warn of classes that cannot be restored."""
-        class_names = self._converter.find_lost_classes(result)
-        unrestorable = {name for name in class_names if name.startswith(UNRESTORABLE)}
-        for name in unrestorable:
-            warn_once(f"a result arrives as a plain value, and not as {name.removeprefix(UNRESTORABLE)}: convert it")
-        return class_names != unrestorable
 
 
 class Decoder:
@@ -111,8 +102,8 @@ class Decoder:
             self._may_warn_of_class = False
             warn_once(
                 f"a result arrives as a plain value, and not as {words_of(self.returns.annotation)}, so convert it: "
-                "a named tuple, Counter or OrderedDict is rebuilt only if the task has returned one, in a pool of "
-                "0.10.0 or later"
+                "Penstock rebuilds only a named tuple, Counter or OrderedDict that a pool of 0.10.0 or later has "
+                "returned, and only if no other class of the annotation has the same shape"
             )
 
     def _decode(self, data: bytes) -> Any:

@@ -7,7 +7,7 @@ import pytest
 from penstock.protocol.soft_marks import add_soft_mark, may_have_soft_mark
 from penstock.protocol.values import is_marked, pack, pack_marked, unpack, unpack_marked
 
-FIRST_ITEMS = [0, 200, 70_000, -1, -70_000, 1.5, None, "", "key", "k" * 40, (), (1,), (0,) * 300, date(2026, 1, 2)]
+FIRST_ITEMS = [0, 200, 70_000, -1, -70_000, 1.5, None, "", b"key", "k" * 40, (), (1,), (0,) * 300, date(2026, 1, 2)]
 
 
 def make_containers(first_item, count):

@@ -9,7 +9,8 @@ from itertools import cycle, islice
 from typing import Any, Final
 
 from ....common.errors import InvalidArgument, shown
-from ..plain_values import NEWER_FORMS, Reading
+from ....common.warnings import warn_once
+from ..plain_values import NEWER_FORMS, PLAIN_FORM, UNRESTORABLE, Reading
 from ..type_checks import check_of, words_of
 
 ITEMS_MAX: Final = 20  # A warning depends only on the first items of a collection, so that long lists stay cheap.
@@ -154,9 +155,28 @@ class Converter:
         """Return the items or fields of a value, or nothing if the value has another shape than the annotation."""
         return ()
 
+    def find_restorable_classes(self, value: Any, subject: str) -> frozenset[str]:
+        """Return the lost classes of a value that its receiver can restore. Warn if a part will arrive otherwise."""
+        names = self.find_lost_classes(value)
+        restorable = frozenset(name for name in names if not name.startswith((UNRESTORABLE, PLAIN_FORM)))
+        for name in names - restorable:
+            class_name = name[1:]
+            if name.startswith(UNRESTORABLE):
+                warn_once(f"{subject} arrives as a plain value, and not as {class_name}: convert it")
+            elif class_name in restorable:
+                warn_once(f"{subject} has both {class_name} and plain values, which all arrive as {class_name}")
+        return restorable
+
     def find_lost_classes(self, value: Any) -> set[str]:
-        """Return the names of the annotated classes that parts of this value have, and would lose on the way."""
-        names = {self.lost_class} if self.lost_class and isinstance(value, self.cls) else set()
+        """Return the names of the annotated classes that parts of this value have, and would lose on the way.
+
+        A part that is plain under such an annotation adds the name with the prefix PLAIN_FORM.
+        """
+        names = set()
+        if self.lost_class and isinstance(value, self.cls):
+            names.add(self.lost_class)
+        elif self.can_restore(value):
+            names.add(PLAIN_FORM + self.lost_class)
         if self._has_part_with_lost_class:
             for converter, part in self.list_parts(value):
                 if converter.names_lost_class:

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import json
 import typing
-from collections import abc
+from collections import Counter, abc
 from collections.abc import Container, Iterable, Iterator
 from contextlib import suppress
 from datetime import timedelta
 from functools import cached_property
 from itertools import islice, repeat
+from numbers import Number
 from typing import Any, Final
 
 from ....common.errors import InvalidArgument
@@ -156,6 +157,11 @@ class DictSubclassConverter(MappingConverter):
             with suppress(InvalidArgument):  # The items have never been checked, so they must not be refused.
                 return self.cls(super()._rebuild(plain, where, reading))
         return self.restore(plain, reading.classes) if reading.classes else plain
+
+    def has_shape(self, value: Any) -> bool:
+        if not isinstance(value, dict):
+            return False
+        return self.cls is not Counter or all(isinstance(count, Number) for count in islice(value.values(), ITEMS_MAX))
 
     def can_restore(self, plain: Any) -> bool:
         return type(plain) is dict

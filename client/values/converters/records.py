@@ -115,7 +115,9 @@ class NamedTupleConverter(RecordConverter):
         return self.cls(**self._rebuild_fields(plain, where, reading))
 
     def has_shape(self, value: Any) -> bool:
-        return isinstance(value, list | tuple | dict)
+        if not isinstance(value, list | tuple):
+            return isinstance(value, dict)
+        return len(value) <= len(self.cls._fields)
 
     def list_parts(self, value: Any) -> Iterable[Part]:
         if not isinstance(value, list | tuple):
@@ -123,7 +125,10 @@ class NamedTupleConverter(RecordConverter):
         return zip(map(self.get_field, self.cls._fields), value, strict=False)
 
     def can_restore(self, plain: Any) -> bool:
-        return type(plain) in (tuple, list) and len(plain) == len(self.cls._fields)  # Tuples may be sent as lists.
+        return type(plain) is tuple and len(plain) == len(self.cls._fields)
+
+    def has_lost_class(self, value: Any) -> bool:
+        return type(value) is list or super().has_lost_class(value)  # PENSTOCK_TUPLES turns tuples into lists.
 
     def restore(self, plain: Any, classes: Container[str]) -> Any:
         if not self.can_restore(plain):
@@ -132,7 +137,7 @@ class NamedTupleConverter(RecordConverter):
         if self._has_part_with_lost_class:
             items = [converter.restore(item, classes) for converter, item in self.list_parts(plain)]
         # A subclass may check or change its arguments, which has already happened in the sender.
-        return tuple.__new__(self.cls, items) if self.lost_class in classes else type(plain)(items)
+        return tuple.__new__(self.cls, items) if self.lost_class in classes else tuple(items)
 
     def is_left_plain(self, value: Any) -> bool:
         return any(converter.is_left_plain(item) for converter, item in self.list_parts(value))

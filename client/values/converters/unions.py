@@ -10,7 +10,7 @@ from types import NoneType
 from typing import Any
 
 from ....common.errors import InvalidArgument
-from ..plain_values import MARKED_RESULT, Reading, fields_of
+from ..plain_values import MARKED_RESULT, PLAIN_FORM, Reading, fields_of
 from ..type_checks import words_of
 from .base import Analyse, Converter, NewerForm, Part
 from .containers import DictSubclassConverter, SubclassConverter
@@ -85,12 +85,13 @@ class UnionConverter(Converter):
     def _is_unlikely(self, member: Converter, plain: Any, reading: Reading) -> bool:
         if isinstance(member, DictSubclassConverter | SubclassConverter):
             # A job's header would have named the class. An event with the fields of a record is that record.
-            return not reading.is_event or bool(self._records)
+            has_rival = bool(self._records) or any(other.cls is dict for other in self.arguments)
+            return not reading.is_event or has_rival or not member.has_shape(plain)
         is_written_for_task = reading.is_json and not reading.is_event
         if member.cls is timedelta and type(plain) is str and not is_written_for_task:  # Python sends it as a number.
             return True
-        if not reading.is_json and (member.cls, type(plain)) in ((list, tuple), (tuple, list)):
-            return True
+        if (member.cls, type(plain)) in ((list, tuple), (tuple, list)):
+            return any(other.cls is type(plain) for other in self.arguments) or not member.has_shape(plain)
         refuses_by_itself = member.check is not None and bool(member.arguments)
         return not refuses_by_itself and not member.has_shape(plain)
 
@@ -152,8 +153,12 @@ class UnionConverter(Converter):
         if restoring := self._find_restoring(plain, classes):
             return restoring[0].restore(plain, classes) if len(restoring) == 1 else plain
         # The class may be further inside, as in `list[Point] | None`.
-        members = [member for member in self._find_shaped(plain) if member.names_lost_class]
-        return members[0].restore(plain, classes) if len(members) == 1 else plain
+        members = [member for member in self._find_shaped(plain) if member.names_lost_class and not member.converts]
+        if len(members) == 1:
+            return members[0].restore(plain, classes)
+        candidates = [(member, member.restore(plain, classes)) for member in members]
+        restored = [value for member, value in candidates if _has_class(member, value)]
+        return restored[0] if len(restored) == 1 else plain
 
     def _find_shaped(self, value: Any) -> list[Converter]:
         return [member for member in self.arguments if member.has_shape(value)]
@@ -171,7 +176,8 @@ class UnionConverter(Converter):
     # -- other questions -----------------------------------------------------------------------------------------------
 
     def is_left_plain(self, value: Any) -> bool:
-        members = self._find_shaped(value)
+        # A named tuple does not describe a value whose items its fields would refuse.
+        members = [member for member in self._find_shaped(value) if not _refuses_items(member, value)]
         return value is not None and bool(members) and all(member.is_left_plain(value) for member in members)
 
     def arrives_unchanged(self, value: Any) -> bool:
@@ -179,6 +185,15 @@ class UnionConverter(Converter):
             return True
         members = [member for member in self.arguments if member.cls is not NoneType]
         return len(members) == 1 and members[0].arrives_unchanged(value)
+
+
+def _has_class(member: Converter, value: Any) -> bool:
+    return any(not name.startswith(PLAIN_FORM) for name in member.find_lost_classes(value))
+
+
+def _refuses_items(member: Converter, value: Any) -> bool:
+    parts = member.list_parts(value) if isinstance(member, NamedTupleConverter) else ()
+    return not all(field.has_shape(item) for field, item in parts)
 
 
 def _is_foreign(member: Converter, reading: Reading) -> bool:

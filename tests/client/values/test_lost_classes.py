@@ -66,6 +66,32 @@ def test_the_jobs_of_an_array_keep_the_classes_of_all_their_arguments(broker, cl
     assert jobs.results() == ["Point", "Size"]
 
 
+@pytest.mark.parametrize("collect", [list, iter])
+@pytest.mark.parametrize("way", ["submit_many", "map"])
+def test_each_job_of_an_array_gets_the_class_that_was_passed_for_it(broker, client, way, collect):
+    @task(queue="shapes", name="shapes")
+    def describe(shape: Point | Size | tuple[int, int]):
+        return type(shape).__name__
+
+    shapes = [Point(1, 2), (1, 2), Size(1, 2)]
+    if way == "map":
+        jobs = client.map(describe, collect(shapes))
+    else:
+        jobs = describe.submit_many(client, collect([{"shape": shape} for shape in shapes]))
+    broker.run_tasks("shapes", [describe])
+    assert [*(jobs if way == "map" else jobs.results())] == ["Point", "tuple", "Size"]
+
+
+def test_an_argument_with_both_counters_and_dictionaries_causes_a_warning(broker, client, caplog):
+    def count(parts: list[Counter[str]]):
+        return len(parts)
+
+    run(broker, client, count, [Counter(), Counter()])
+    assert not caplog.messages
+    run(broker, client, count, [Counter(), {}])
+    assert "parts has both Counter and plain values" in caplog.text
+
+
 def test_the_results_of_a_batch_task_keep_their_class(broker, client):
     @task(queue="counts", name="counts", batch=True)
     def count(jobs) -> list[Counter[str]]:

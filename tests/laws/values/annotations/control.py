@@ -9,6 +9,7 @@ import warnings
 from collections import deque
 from collections.abc import Callable, Iterator
 from datetime import datetime
+from unittest import mock
 
 import pydantic
 
@@ -38,14 +39,21 @@ def is_carried(case: Case) -> bool:
     return describe(arrived) == describe(value)
 
 
-def describe_reading(case: Case, body: bytes) -> str:
-    """Describe what pydantic makes of an event's bytes, or return an empty string if it refuses them."""
-    with warnings.catch_warnings(action="ignore"):
-        adapter, _ = _load_control(case)
+def fits_strictly(module: types.ModuleType, value: object) -> bool:
+    """Return whether a value has the types of the module's annotation, so that pydantic needs no conversion."""
+    with warnings.catch_warnings(action="ignore"), _accepting_any_typed_dict():
         try:
-            return describe(adapter.validate_json(body))
-        except ValueError:
-            return ""
+            adapter = pydantic.TypeAdapter(module.ANNOTATION)
+            adapter.rebuild(_types_namespace=vars(module))
+            adapter.validate_python(value, strict=True)
+        except (ValueError, pydantic.PydanticUserError):
+            return False
+    return True
+
+
+def _accepting_any_typed_dict():
+    """Let pydantic read the TypedDict of the standard library, which it refuses before Python 3.12."""
+    return mock.patch("pydantic._internal._generate_schema._SUPPORTS_TYPEDDICT", True)
 
 
 def _load_control(case: Case) -> tuple[pydantic.TypeAdapter, object]:

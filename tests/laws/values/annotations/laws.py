@@ -46,7 +46,7 @@ def check_carried(courier: Courier, seed: int, number: int) -> Iterator[tuple[st
         outcome = courier.send(case, module, path)
         if _has_arrived(module.VALUE, outcome) and not outcome.warnings:
             continue
-        if outcome.crash or not is_excused(case, module.VALUE, path, outcome):
+        if outcome.crash or not is_excused(case, module, path, outcome):
             yield "carried", _format_violation(case, number, path, outcome)
 
 

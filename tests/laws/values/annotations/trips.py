@@ -27,7 +27,6 @@ class Outcome(NamedTuple):
     refusal: str = ""
     crash: str = ""
     warnings: tuple[str, ...] = ()
-    body: bytes = b""  # Only an event has this.
 
 
 class Courier:
@@ -71,7 +70,7 @@ class Courier:
         self._producer.flush()
         message = self._consumer.receive(WAIT_S)
         message.ack()
-        return Outcome(message.json(module.ANNOTATION), body=bytes(message.body))
+        return Outcome(message.json(module.ANNOTATION))
 
 
 def _is_refusal(error: Exception, path: str) -> bool:

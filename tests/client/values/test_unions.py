@@ -1,0 +1,74 @@
+"""A union gives a value its own class, even if an earlier member would let the plain value through."""
+
+import enum
+from collections import Counter, OrderedDict
+from dataclasses import dataclass
+from datetime import date, datetime, timedelta
+from decimal import Decimal
+from fractions import Fraction
+from pathlib import Path
+from typing import Literal, NamedTuple
+
+import pytest
+from typing_extensions import TypedDict
+
+from penstock import task
+
+
+class Level(enum.Enum):
+    LOW = 1
+
+
+class Point(NamedTuple):
+    x: int
+
+
+@dataclass
+class Order:
+    id: int
+
+
+class Paid(TypedDict):
+    kind: Literal["paid"]
+    items: Counter[str]
+
+
+class Refunded(TypedDict):
+    kind: Literal["refunded"]
+    items: Counter[str]
+
+
+CASES = [
+    (datetime | date, date(2026, 1, 2)),
+    (timedelta | Decimal, Decimal("1.10")),
+    (date | Level, Level.LOW),
+    (Fraction | Order, Order(7)),
+    (Counter[str] | Order, Order(7)),
+    (OrderedDict | Order, Order(7)),
+    (Order | OrderedDict[str, int], OrderedDict(b=1)),
+    (Counter[str] | Path, Path("runs")),
+    (Counter[str] | None, Counter(a=1)),
+    (Paid | Order, Order(7)),
+    (Paid | Refunded, {"kind": "refunded", "items": Counter(a=1)}),
+    (list[Point] | None, [Point(1)]),
+    (tuple[()] | list[Level], [Level.LOW]),
+    (Literal[0, False], False),
+]
+
+
+@pytest.mark.parametrize(("annotation", "value"), CASES, ids=lambda part: repr(part)[:40])
+def test_a_value_arrives_as_its_own_member_on_every_path(broker, client, caplog, annotation, value):
+    received = []
+
+    @task(queue="echo", name="echo")
+    def echo(argument: annotation) -> annotation:
+        received.append(argument)
+        return value
+
+    job = echo.submit(client, value)
+    broker.run_tasks("echo", [echo])
+    client.create_queue("events")
+    client.producer("events").send_json(value).wait()
+    event = client.consumer("events").receive(5).json(annotation)
+    assert [*map(repr, (*received, job.result(), event))] == [repr(value)] * 3
+    assert not caplog.messages
