@@ -45,7 +45,9 @@ class ResultPacker:
 
     def __init__(self, converter: Converter, is_typed: bool) -> None:
         self._converter = converter
-        self._is_typed = is_typed
+        self._decoder = Decoder(converter, is_typed, None)
+        # Otherwise the reader only puts the classes back where the annotation names them, which cannot go wrong.
+        self._needs_trial = is_typed or converter.needs_rebuilding or converter.has_choice
 
     def pack_converted(self, result: Any) -> bytes:
         """Convert a result to a plain value, and pack it with its marks. Raises InvalidArgument."""
@@ -54,20 +56,32 @@ class ResultPacker:
             readings.insert(0, MARKED_RESULT)
         plain, reading = convert_checked(result, self._converter, _WHERE, readings)
         data = values.pack_marked(plain)
-        return add_soft_mark(data) if reading is MARKED_RESULT else data
+        if reading is not MARKED_RESULT:
+            return data
+        marked = add_soft_mark(data)
+        return marked if not self._converter.has_choice or self._keeps_classes(marked, result) else data
 
     def mark_lost_classes(self, data: bytes | InPieces, result: Any) -> bytes | InPieces:
-        """Give a result that was packed as it is a soft mark, if it has lost a class that its reader can restore."""
+        """Give a result that was packed as it is a soft mark, if it has lost a class that its reader can restore.
+
+        The reader warns of a result that stays plain.
+        """
         if not self._converter.find_restorable_classes(result, "a result"):
             return data
-        if self._is_typed or self._converter.needs_rebuilding:  # The reader would also check and convert the rest.
-            try:
-                convert_checked(result, self._converter, _WHERE, [SOFTLY_MARKED_RESULT])
-            except InvalidArgument:
-                return data  # The reader warns of the plain value.
-        if isinstance(data, InPieces):  # The first two pieces are the outermost header and the start of an item.
-            return data._replace(buffers=[add_soft_mark(b"".join(data.buffers[:2])), *data.buffers[2:]])
-        return add_soft_mark(data)
+        buffers = data.buffers if isinstance(data, InPieces) else [data]
+        start = add_soft_mark(b"".join(buffers[:2]))  # These are the outermost header and the start of an item.
+        if self._needs_trial and not self._keeps_classes(b"".join([start, *buffers[2:]]), result):
+            return data
+        return InPieces([start, *buffers[2:]]) if isinstance(data, InPieces) else start
+
+    def _keeps_classes(self, data: bytes, result: Any) -> bool:
+        """Return whether a reader would give a packed result the classes that it has had, and no others."""
+        try:
+            arrived = self._decoder.decode(data)
+        except InvalidArgument:
+            return False
+        find_classes = self._converter.find_restorable_classes
+        return find_classes(arrived, "a result") == find_classes(result, "a result")
 
 
 class Decoder:
@@ -84,7 +98,7 @@ class Decoder:
 
     def __call__(self, data: bytes) -> Any:
         """Unpack a job's result, and rebuild the object that the task returned."""
-        value = self._decode(data)
+        value = self.decode(data)
         if self._may_warn_of_enum and not values.is_marked(data) and _can_be_marked(value):
             self._warn_of_enum(value)
         if self._may_warn_of_class:
@@ -106,7 +120,8 @@ class Decoder:
                 "returned, and only if no other class of the annotation has the same shape"
             )
 
-    def _decode(self, data: bytes) -> Any:
+    def decode(self, data: bytes) -> Any:
+        """Rebuild a result without warnings."""
         if self.returns is None:
             return values.unpack(data)
         has_soft_mark = self.returns.names_lost_class and may_have_soft_mark(data)
@@ -133,7 +148,7 @@ class Decoder:
 
     def result(self, data: bytes, is_whole: bool) -> Any:
         """Return a result with its decimals and enums, or with all its types if `is_whole` is true."""
-        value = self._decode(data) if is_whole else merged(values.unpack(data), self._decode(data), _decimal_or_enum)
+        value = self.decode(data) if is_whole else merged(values.unpack(data), self.decode(data), _decimal_or_enum)
         if is_whole and self._may_warn_of_class:
             self._warn_of_class(value)
         if self._has_plain_enum and self.returns is not None and not values.is_marked(data):

@@ -38,6 +38,7 @@ class Converter:
 
     converts = False  # Whether values of this class are converted to plain values for sending.
     is_time = False
+    is_choice = False
     lost_class = ""  # The name of the class if its values are sent as they are, and arrive as a tuple or dictionary.
 
     def __init__(self, annotation: Any, analyse: Analyse) -> None:
@@ -92,6 +93,11 @@ class Converter:
     def names_newer_form(self) -> bool:
         """Whether a part of the annotation is a `NewerForm`."""
         return self._reaches(lambda part: isinstance(part, NewerForm), lambda part: part.children)
+
+    @cached_property
+    def has_choice(self) -> bool:
+        """Whether the annotation has a union with several members other than None."""
+        return self._reaches(lambda part: part.is_choice, lambda part: part.children)
 
     @cached_property
     def names_plain_enum(self) -> bool:

@@ -153,7 +153,7 @@ class DictSubclassConverter(MappingConverter):
             if not isinstance(plain, dict):
                 raise self.describe_mismatch(plain, where)
             return self.cls(super()._rebuild(plain, where, reading))
-        if self.lost_class in reading.classes and self.can_restore(plain) and self.needs_rebuilding:
+        if self.lost_class in reading.classes and self.can_restore(plain):
             with suppress(InvalidArgument):  # The items have never been checked, so they must not be refused.
                 return self.cls(super()._rebuild(plain, where, reading))
         return self.restore(plain, reading.classes) if reading.classes else plain

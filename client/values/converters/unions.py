@@ -12,7 +12,7 @@ from typing import Any
 from ....common.errors import InvalidArgument
 from ..plain_values import MARKED_RESULT, PLAIN_FORM, Reading, fields_of
 from ..type_checks import words_of
-from .base import Analyse, Converter, NewerForm, Part
+from .base import COLLECTIONS, Analyse, Converter, NewerForm, Part
 from .containers import DictSubclassConverter, SubclassConverter
 from .records import DataclassConverter, NamedTupleConverter, RecordConverter
 from .scalars import ModelConverter
@@ -22,6 +22,7 @@ class UnionConverter(Converter):
     def __init__(self, annotation: Any, analyse: Analyse) -> None:
         super().__init__(annotation, analyse)
         members = typing.get_args(annotation)
+        self.is_choice = len(members) - (NoneType in members) > 1
         if NoneType in members:
             self.kept_types = frozenset({NoneType})
         if len(members) == 2 and NoneType in members:
@@ -90,7 +91,7 @@ class UnionConverter(Converter):
         is_written_for_task = reading.is_json and not reading.is_event
         if member.cls is timedelta and type(plain) is str and not is_written_for_task:  # Python sends it as a number.
             return True
-        if (member.cls, type(plain)) in ((list, tuple), (tuple, list)):
+        if member.cls in COLLECTIONS and type(plain) in COLLECTIONS and member.cls is not type(plain):
             return any(other.cls is type(plain) for other in self.arguments) or not member.has_shape(plain)
         refuses_by_itself = member.check is not None and bool(member.arguments)
         return not refuses_by_itself and not member.has_shape(plain)
