@@ -35,12 +35,14 @@ class Reading(NamedTuple):
     """How a plain value is read.
 
     `is_json` is true for a value that somebody has written, and false for the result of `to_plain`. `classes` has the
-    names of the named tuples, and of `Counter` and `OrderedDict`, that the sender has passed.
+    names of the named tuples, and of `Counter` and `OrderedDict`, that the sender has passed. A job's body may have
+    any value where a time is annotated, unless `checks_times` is set to tell the members of a union apart.
     """
 
     is_json: bool
     is_event: bool = False
     classes: Container[str] = ()
+    checks_times: bool = False
 
 
 class _AllClasses:

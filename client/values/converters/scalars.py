@@ -142,7 +142,7 @@ class TimeConverter(ClassConverter):
             return timedelta(milliseconds=duration_ms(plain, where))
         if type(plain) is str:
             return self.cls.fromisoformat(plain)
-        if reading.is_json and not isinstance(plain, self.cls):
+        if (reading.is_json or reading.checks_times) and not isinstance(plain, self.cls):
             raise self.describe_mismatch(plain, where)
         return plain
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import typing
 from collections.abc import Container, Iterable, Iterator
+from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import cached_property
 from types import NoneType
@@ -51,6 +52,10 @@ class UnionConverter(Converter):
             return plain
         if reading.is_event and len(self._records) > 1 and isinstance(plain, dict):
             return self._choose_record(plain, where, reading)
+        if self.is_choice and not (reading.is_json or reading.checks_times):
+            with suppress(InvalidArgument):  # A wrong value for a time has always been let through, so try again.
+                return self.rebuild(plain, where, reading._replace(checks_times=True))
+
         restoring = self._find_restoring(plain, reading.classes) if reading.classes else []
         # A converted result may also have been a dataclass, and a wrong choice would be worse than a plain value.
         is_ambiguous = len(restoring) > 1 or (reading.classes is MARKED_RESULT.classes and self._records)
