@@ -52,14 +52,18 @@ class ResultPacker:
     def pack_converted(self, result: Any) -> bytes:
         """Convert a result to a plain value, and pack it with its marks. Raises InvalidArgument."""
         readings = [_WITHOUT_CLASSES, PACKED]
-        if self._converter.names_lost_class and self._converter.find_restorable_classes(result, "a result"):
+        has_classes = self._converter.names_lost_class and self._converter.find_restorable_classes(result, "a result")
+        if has_classes:
             readings.insert(0, MARKED_RESULT)
         plain, reading = convert_checked(result, self._converter, _WHERE, readings)
         data = values.pack_marked(plain)
-        if reading is not MARKED_RESULT:
-            return data
-        marked = add_soft_mark(data)
-        return marked if not self._converter.has_choice or self._keeps_classes(marked, result) else data
+        if reading is MARKED_RESULT:
+            marked = add_soft_mark(data)
+            if not self._converter.has_choice or self._keeps_classes(marked, result):
+                return marked
+        if has_classes:
+            self._warn_of_loss()
+        return data
 
     def mark_lost_classes(self, data: bytes | InPieces, result: Any) -> bytes | InPieces:
         """Give a result that was packed as it is a soft mark, if it has lost a class that its reader can restore.
@@ -71,8 +75,14 @@ class ResultPacker:
         buffers = data.buffers if isinstance(data, InPieces) else [data]
         start = add_soft_mark(b"".join(buffers[:2]))  # These are the outermost header and the start of an item.
         if self._needs_trial and not self._keeps_classes(b"".join([start, *buffers[2:]]), result):
+            self._warn_of_loss()
             return data
         return InPieces([start, *buffers[2:]]) if isinstance(data, InPieces) else start
+
+    def _warn_of_loss(self) -> None:
+        """Warn in the pool too, because under a union the reader may take the plain value for another member."""
+        annotation = words_of(self._converter.annotation)
+        warn_once(f"a part of a result arrives as a plain value, because {annotation} does not identify its class")
 
     def _keeps_classes(self, data: bytes, result: Any) -> bool:
         """Return whether a reader would give a packed result the classes that it has had, and no others."""
