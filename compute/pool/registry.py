@@ -62,6 +62,7 @@ class PoolState:
       `since_ms`, `progress` and `text`.
     - `folder` is the directory of the pool's sockets and shared files.
     - `error` is the reason why the pool exited.
+    - `handlers` has the fields of a `HandlerInfo` for each handler.
     """
 
     pid: int
@@ -90,6 +91,7 @@ class PoolState:
     running: list[dict[str, Any]] = field(default_factory=list)
     folder: str = ""
     error: str = ""
+    handlers: list[dict[str, Any]] = field(default_factory=list)
 
     @property
     def alive(self) -> bool:
