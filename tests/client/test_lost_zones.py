@@ -76,6 +76,7 @@ def test_only_a_zone_whose_offset_changes_has_a_name(zone, name):
     assert zones.find_zone_name(time(9, tzinfo=zone)) == name
 
 
+@pytest.mark.slow
 def test_the_zones_of_dateutil_are_recognized():
     tz = pytest.importorskip("dateutil.tz")
     candidates = [tz.gettz("Europe/Berlin"), tz.gettz("UTC"), tz.UTC, tz.tzoffset("east", 3600)]
