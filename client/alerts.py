@@ -151,6 +151,16 @@ def of_pools(pools: Iterable[PoolInfo]) -> list[Alert]:
     ]  # fmt: skip
 
 
+def of_handlers(pools: Iterable[PoolInfo]) -> list[Alert]:
+    """Return alerts for the handlers that cannot start, or that wait for the queue to which they send."""
+    return [
+        Alert(POOL, f"Handler {handler.name} on {pool.host}", handler.problem, True, "penstock pool list")
+        for pool in pools
+        for handler in pool.handlers
+        if handler.problem
+    ]
+
+
 def of_clients(clients: Iterable[ClientInfo]) -> list[Alert]:
     """Return alerts for clients that hold so many messages that other consumers may starve, worst first."""
     found = sorted((each for each in clients if each.leased >= MANY_LEASED), key=lambda each: -each.leased)

@@ -106,6 +106,7 @@ def _alerts(client: Client) -> Iterator[alerts.Alert]:
         yield from _of_held_results(client, pools)
     yield from alerts.of_cluster(client.cluster())
     yield from alerts.of_pools(pools)
+    yield from alerts.of_handlers(pools)
     yield from alerts.of_schedules(status["stopped_schedules"])
     with suppress(PermissionDenied):  # Only admins may list the connected clients.
         yield from alerts.of_clients(client.users.clients())

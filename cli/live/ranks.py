@@ -11,7 +11,7 @@ from ...client.display.lines import DIM, PROGRESS, Column, progress, table, word
 from ...common.units import age_text, count_text, size_text
 
 if TYPE_CHECKING:
-    from ...client.types.info import PoolInfo, WorkerInfo
+    from ...client.types.info import HandlerInfo, PoolInfo, WorkerInfo
 
 
 class Rank(NamedTuple):
@@ -85,3 +85,15 @@ def _pool_lines(
     yield from table(columns, ranks, width)[1:]
     if (others := pool.ranks - len(pool.workers)) > 0 and pool.workers:
         yield Text(f"     and {others} more ranks", DIM)
+    for handler in pool.handlers:
+        yield _handler_line(handler, width)
+
+
+def _handler_line(handler: HandlerInfo, width: int) -> Text:
+    source = f"{handler.queue}, group {handler.group}" if handler.group else handler.queue
+    phase = (handler.phase, {"running": "green", "failed": "red"}.get(handler.phase, "yellow"))
+    failed = (f"{count_text(handler.failed)} failed", "red" if handler.failed else DIM)
+    problem = (" ".join(handler.problem.split()), "red")
+    return words(
+        (f"  handler {handler.name}", phase, problem, f"{count_text(handler.done)} done", failed, source), width
+    )

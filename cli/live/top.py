@@ -107,7 +107,8 @@ def _print_once(client: Client, view: View, interval_s: float) -> None:
     from rich.console import Console
 
     console = Console()
-    lines = 20 + len(view.order) + len(sample.clients or ()) + sum(2 + pool.ranks for pool in sample.pools or ())
+    pool_lines = sum(2 + pool.ranks + len(pool.handlers) for pool in sample.pools or ())
+    lines = 20 + len(view.order) + len(sample.clients or ()) + pool_lines
     for line in draw(sample, history, view, console.width, lines).lines[:-1]:
         if line.plain.strip():
             console.print(line, crop=True, no_wrap=True)

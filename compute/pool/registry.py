@@ -196,7 +196,10 @@ class StateFile:
         self._has_warned = False
 
     def write(self, state: PoolState) -> None:
-        text = json.dumps(state.to_dict())
+        stored = state.to_dict()
+        if not state.handlers:  # The commands of releases before 0.10.0 ignore a file with a key that they lack.
+            del stored["handlers"]
+        text = json.dumps(stored)
         if text != self._written and self._replace(self.path, text):
             self._written = text
 
@@ -271,7 +274,7 @@ def read_state(path: Path) -> PoolState | None:
     except (FileNotFoundError, json.JSONDecodeError):
         return None
     known = {each.name for each in fields(PoolState)}
-    if not isinstance(found, dict) or found.keys() != known:
+    if not isinstance(found, dict) or found.keys() | {"handlers"} != known:
         return None
     return PoolState(**found)
 

@@ -8,10 +8,10 @@ from kit.world import Client, Reply, World
 
 from penstock.broker.node.pool_failures import KEPT_MAX, KEPT_MS
 from penstock.broker.node.pool_reports import HEARD_MS, LISTED_MAX
-from penstock.client.types.info import WorkerInfo
+from penstock.client.types.info import HandlerInfo, PoolInfo, WorkerInfo
 from penstock.protocol.headers import TASK
 from penstock.protocol.limits import WORKERS_MAX
-from penstock.protocol.operations import WORKER
+from penstock.protocol.operations import HANDLER, WORKER
 
 
 def report(client: Client, *queues: str, **about: Any) -> Reply:
@@ -41,6 +41,15 @@ def test_a_pool_is_listed_until_it_ends_or_is_not_heard_any_more() -> None:
     world.advance(1_000)
     (left,) = first.do("pools").ok["items"]
     assert (left["queues"], left["busy"]) == (("jobs",), 1)
+
+
+def test_a_pool_is_listed_with_its_handlers() -> None:
+    assert tuple(HANDLER.places) == HandlerInfo._fields
+    client = Client(World(), "pool")
+    handler = HandlerInfo("bill", "orders", "", "waiting", "invoices does not exist", 3, 1)
+    assert report(client, "orders", handlers=[handler]).ok == {}
+    (item,) = client.do("pools").ok["items"]
+    assert PoolInfo.from_body(item).handlers == (handler,)
 
 
 def test_an_answer_has_a_bounded_number_of_hosts() -> None:
