@@ -10,7 +10,6 @@ import json
 import logging
 import socket
 import time
-from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -45,7 +44,7 @@ from .node_folder import GENERATED, HOST_TOKEN, KEY_FILE, address_at, connect_wi
 from .port_checks import first_unreachable, is_own, listening
 
 if TYPE_CHECKING:
-    from ...compute.loading.task_module import Tasks
+    from ...compute.pool.config import PoolPlan
 
 log = logging.getLogger("penstock")
 
@@ -55,11 +54,11 @@ PORTS: Final = "the hosts must resolve each other's names, and reach each other'
 
 
 def set_up(
-    source: str | None, config: Config, host: str | None, join: str | None, tasks: Mapping[str, Tasks] | None = None
+    source: str | None, config: Config, host: str | None, join: str | None, plan: PoolPlan | None = None
 ) -> Config:
     """Make this host a node unless it is one already, and return its configuration.
 
-    If the cluster has no place for a node, a host with `tasks` gets a token for their queues instead.
+    If the cluster has no place for a node, a host with a `plan` gets a token for its pool's queues instead.
     """
     system.require_linux("a replicated broker")
     if join is not None and TOKEN_PREFIX in join:
@@ -83,16 +82,16 @@ def set_up(
         raise Refused(f"{data} belongs to a host that has joined a cluster", "leave out --host, or give another --data")
     try:
         prompt = "Invitation, or Enter twice to keep this host's token: " if has_token else "Invitation: "
-        _set_up_first(source, config, name, None if join is None else read_invitation(join, prompt), tasks)
+        _set_up_first(source, config, name, None if join is None else read_invitation(join, prompt), plan)
     except PenstockError as error:
-        if not has_token or tasks is None or isinstance(error, StartError):
+        if not has_token or plan is None or isinstance(error, StartError):
             raise
         output.note(f"This host keeps its token, and runs only a pool. The invitation was not used: {error}")
     return config_file.override(config)
 
 
 def _set_up_first(
-    source: str | None, config: Config, name: str, invitation: Token | None, tasks: Mapping[str, Tasks] | None
+    source: str | None, config: Config, name: str, invitation: Token | None, plan: PoolPlan | None
 ) -> None:
     data = Path(config.node.data)
     with FolderLock(data):
@@ -106,7 +105,7 @@ def _set_up_first(
         if invitation is None:
             check_name(own)
             announce(config, own)
-        elif _join_as_pool(invitation, keys, own, data, tasks):
+        elif _join_as_pool(invitation, keys, own, data, plan):
             return
         else:
             text = _join(invitation, keys, own, data)
@@ -206,22 +205,20 @@ def _addresses(info: ClusterInfo) -> dict[int, Address]:
     }
 
 
-def _join_as_pool(
-    invitation: Token, keys: KeyPair, own: Address, data: Path, tasks: Mapping[str, Tasks] | None
-) -> bool:
+def _join_as_pool(invitation: Token, keys: KeyPair, own: Address, data: Path, plan: PoolPlan | None) -> bool:
     """Store a token for a pool and return True, unless this host can become a node."""
     with _connect(invitation, keys) as client:
         who = client.whoami()
         is_admin = who.kind == NODE or (ADMIN in who.grants and (who.scope is None or ADMIN in who.scope))
         if is_admin and _has_place(client.cluster(), own):
             return False
-        if tasks is None:
+        if plan is None:
             why = "the cluster already has three nodes" if is_admin else "only an admin's token can add a node"
             raise Refused(why, "to run a pool on this host, use `penstock up --tasks MODULE --join -`")
         if is_admin:
-            pool_host.trade_invitation(client, parse(own.client).host, tasks, data)
+            pool_host.trade_invitation(client, parse(own.client).host, plan, data)
         else:
-            pool_host.keep_token(client, invitation, tasks, data)
+            pool_host.keep_token(client, invitation, plan, data)
     return True
 
 

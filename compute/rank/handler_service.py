@@ -1,0 +1,242 @@
+"""Runs one handler as an ordinary service. `Consumer.run` decides about acks, retries and order."""
+
+from __future__ import annotations
+
+import inspect
+import logging
+import threading
+import time
+import traceback
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Future, wait
+from contextlib import AsyncExitStack, ExitStack
+from contextvars import copy_context
+from functools import partial
+from types import FrameType
+from typing import TYPE_CHECKING, Any, Final
+
+from ...client import Client, connect, connect_async
+from ...client.messages.blame import may_be_fault_of_message
+from ...common.errors import NotFound, PermissionDenied
+from ..tasks.handler import Handler
+from ..tasks.hooks import Hooks
+from .handler_reporter import HandlerReporter
+
+if TYPE_CHECKING:
+    import asyncio
+
+    from ...client import AsyncConsumer, AsyncMessage, Consumer, Message
+
+log = logging.getLogger("penstock")
+
+POLL_INTERVAL_S: Final = 0.5  # The interval between checks for a missing queue or topic.
+
+
+class _Stopped(BaseException):
+    """Ends a service that has no consumer yet. It may be waiting for its broker."""
+
+
+class HandlerService:
+    """Runs a handler until `stop` or `interrupt` is called. Call both from signal handlers."""
+
+    def __init__(
+        self, handler: Handler[..., Any], reporter: HandlerReporter, endpoints: tuple[str, ...], lease: str
+    ) -> None:
+        self._handler = handler
+        self._reporter = reporter
+        self._endpoints = endpoints
+        self._lease = lease
+        self._is_traced = False
+        self._is_stopped = False
+        self._is_waiting = False
+        self._stop_consumer: Callable[[], object] | None = None
+        self._task: asyncio.Task[Any] | None = None
+
+    def run(self, hooks: Hooks, is_traced: bool) -> None:
+        """Wait for the handler's queues, and handle messages. Raises KeyboardInterrupt after `interrupt`."""
+        self._is_traced = is_traced
+        name = f"handler {self._handler.name}"
+        options: dict[str, Any] = {"retry_for": None, "name": name, "tracing": is_traced}
+        with ExitStack() as stack:
+            try:
+                self._is_waiting = True
+                if self._is_stopped:
+                    return
+                client = stack.enter_context(connect(self._endpoints, **options))
+                self._wait_for_names(client)
+                self._is_waiting = False
+            except _Stopped:
+                return
+            finally:
+                self._is_waiting = False
+            if not self._handler.is_async:
+                hooks.context.run(self._consume, client)
+                return
+
+        import asyncio  # Plain handlers start faster without it.
+
+        try:
+            hooks.runner.run(self._consume_async(options), context=hooks.context)
+        except asyncio.CancelledError:
+            raise KeyboardInterrupt from None
+
+    def stop(self) -> None:
+        """Take no more messages, and let the current ones finish."""
+        self._is_stopped = True
+        if self._stop_consumer is not None:
+            self._stop_consumer()
+        elif self._is_waiting:
+            self._is_waiting = False
+            raise _Stopped
+
+    def interrupt(self, frame: FrameType | None) -> None:
+        """End the current calls, so that their messages go back without a failure. `frame` is the running frame."""
+        if self._task is None:
+            raise KeyboardInterrupt
+
+        import asyncio
+
+        # An exception in the code of the event loop could break the loop, which must still return the messages.
+        self._task.get_loop().call_soon_threadsafe(self._task.cancel)
+        code = getattr(inspect.unwrap(self._handler.function), "__code__", None)
+        blocks_loop = any(caller.f_code is code for caller, _ in traceback.walk_stack(frame))
+        if blocks_loop:
+            raise asyncio.CancelledError
+
+    def _wait_for_names(self, client: Client) -> None:
+        """Wait until the source and `send_to` exist, because every message would fail without them."""
+        logged_problem = ""
+        while problem := self._find_missing_name(client):
+            if problem != logged_problem:
+                logged_problem = problem
+                log.warning("the handler %s is waiting: %s", self._handler.name, problem)
+                self._reporter.set_phase("waiting", problem)
+            time.sleep(POLL_INTERVAL_S)
+        if logged_problem:
+            log.info("the handler %s is no longer waiting", self._handler.name)
+
+    def _find_missing_name(self, client: Client) -> str:
+        """Return a sentence about a queue or topic that the handler cannot use yet, or ""."""
+        for name in filter(None, (self._handler.source, self._handler.send_to)):
+            try:
+                client.describe(name)
+            except NotFound:
+                commands = f"`penstock queue create {name}` or `penstock topic create {name}`"
+                return f"{name} does not exist: start its reader, or run {commands}"
+            except PermissionDenied as error:
+                return error.message
+        return ""
+
+    def _begin(self, stop_consumer: Callable[[], object]) -> None:
+        self._stop_consumer = stop_consumer
+        if self._is_stopped:
+            stop_consumer()
+        self._reporter.set_phase("running")
+
+    def _consume(self, client: Client) -> None:
+        handler = self._handler
+        with ExitStack() as stack:
+            consumer = stack.enter_context(client.consumer(handler.source, group=handler.group, lease=self._lease))
+            producer = stack.enter_context(client.producer(handler.send_to)) if handler.send_to else None
+            handle = self._observe(handler.bind(producer), consumer)
+            self._begin(consumer.stop)
+            if handler.concurrency == 1:  # Objects such as an SQLite connection work only in the importing thread.
+                consumer.run(handle)
+                return
+
+            loops = [_start_thread(partial(consumer.run, handle)) for _ in range(handler.concurrency)]
+            wait(loops, return_when="FIRST_COMPLETED")
+            consumer.stop()  # If one loop has failed, the others finish their messages first.
+            wait(loops)
+            for loop in loops:
+                loop.result()
+
+    async def _consume_async(self, options: dict[str, Any]) -> None:
+        import asyncio
+
+        handler = self._handler
+        self._task = asyncio.current_task()
+        async with AsyncExitStack() as stack:
+            enter = stack.enter_async_context
+            client = await enter(connect_async(self._endpoints, **options))
+            consumer = await enter(client.consumer(handler.source, group=handler.group, lease=self._lease))
+            producer = await enter(client.producer(handler.send_to)) if handler.send_to else None
+            handle = self._observe_async(handler.abind(producer), consumer)
+            event_loop = asyncio.get_running_loop()
+            self._begin(partial(event_loop.call_soon_threadsafe, consumer.stop))
+            stack.callback(setattr, self, "_stop_consumer", None)  # The event loop is closed later.
+
+            async def run_loop() -> None:
+                try:
+                    await consumer.run(handle)
+                finally:
+                    consumer.stop()  # If one loop has failed, the others finish their messages first.
+
+            outcomes = await asyncio.gather(*(run_loop() for _ in range(handler.concurrency)), return_exceptions=True)
+            for outcome in outcomes:
+                if outcome is not None:
+                    raise outcome
+
+    def _observe(self, handle: Callable[[Message], object], consumer: Consumer) -> Callable[[Message], object]:
+        """Wrap `handle`, so that its calls are counted, and its outputs continue the trace of their input."""
+        reporter = self._reporter
+        is_traced = self._is_traced
+
+        def call(message: Message) -> object:
+            try:
+                if is_traced:
+                    with message.traced():
+                        value = handle(message)
+                else:
+                    value = handle(message)
+            except Exception as error:
+                self._count_error(error, consumer)
+                raise
+            if value is None:
+                reporter.done += 1
+            return value
+
+        return call
+
+    def _observe_async(
+        self, handle: Callable[[AsyncMessage], Awaitable[object]], consumer: AsyncConsumer
+    ) -> Callable[[AsyncMessage], Awaitable[object]]:
+        """Do what `_observe` does, for an async handler."""
+        reporter = self._reporter
+        is_traced = self._is_traced
+
+        async def call(message: AsyncMessage) -> object:
+            try:
+                if is_traced:
+                    with message.traced():
+                        value = await handle(message)
+                else:
+                    value = await handle(message)
+            except Exception as error:
+                self._count_error(error, consumer)
+                raise
+            if value is None:
+                reporter.done += 1
+            return value
+
+        return call
+
+    def _count_error(self, error: Exception, consumer: Consumer | AsyncConsumer) -> None:
+        if may_be_fault_of_message(error, consumer._sources):
+            self._reporter.failed += 1
+
+
+def _start_thread(function: Callable[[], None]) -> Future[None]:
+    """Call a function in a thread that does not keep the process alive."""
+    outcome = Future[None]()
+
+    def call() -> None:
+        try:
+            function()
+        except BaseException as error:
+            outcome.set_exception(error)
+        else:
+            outcome.set_result(None)
+
+    threading.Thread(target=copy_context().run, args=(call,), daemon=True).start()
+    return outcome
