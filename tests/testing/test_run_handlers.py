@@ -100,6 +100,16 @@ def test_a_failing_message_is_retried_and_becomes_a_dead_letter(broker: Broker, 
     assert (drain(client, "inverses"), drain(client, "numbers.dead")) == ([0.5], [0])
 
 
+def test_only_the_group_that_has_failed_gets_an_event_again(broker: Broker, client: Client) -> None:
+    invert = handler("numbers", group="invert")(lambda number: 1 / number)
+    numbers: list[int] = []
+    client.create_topic("numbers", max_failures=2, retry_delay="1h")
+    client.producer("numbers").send_json(0)
+    record = collect("numbers", numbers, group="record")
+    assert broker.run_handlers(invert, record, until_empty=True) == Ran(done=1, failed=2)
+    assert (numbers, client.describe_group("numbers", "invert").dead) == ([0], 1)
+
+
 def test_a_generator_that_raises_sends_nothing(broker: Broker, client: Client) -> None:
     @handler("numbers", send_to="results")
     def expand(number: int) -> Iterator[float]:
