@@ -17,9 +17,9 @@ class PenstockConfig(AppConfig):
     def ready(self) -> None:
         from ...client.jobs import context
         from ...client.process_client import defaults
-        from ...compute.tasks.hooks import registered
+        from ...compute.tasks.hooks import around_messages, registered
         from . import outbox
-        from .connections import HOOKS
+        from .connections import HOOKS, fresh_connections
         from .event_loop import in_request
 
         defaults.outbox, context.call_hook = outbox, in_request
@@ -29,3 +29,4 @@ class PenstockConfig(AppConfig):
             )
         if HOOKS[0] not in registered:
             registered[:0] = HOOKS  # These run first, because the application's own hooks may use the database.
+            around_messages.append(fresh_connections)

@@ -1,4 +1,4 @@
-"""The hooks that give each job usable database connections, as Django does for each request."""
+"""The hooks that give each job and message usable database connections, as Django does for each request."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ async def _in_loop() -> AsyncIterator[None]:
                 await sync_to_async(in_thread.close)()
 
 
-def fresh_connections(job: CurrentJob) -> Any:
+def fresh_connections(job: CurrentJob | None = None) -> Any:
     try:
         asyncio.get_running_loop()
     except RuntimeError:

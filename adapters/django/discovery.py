@@ -50,6 +50,14 @@ def framework_tasks() -> dict[str, Any]:
     return found
 
 
+def project_handlers() -> list[Any]:
+    """Return the `@penstock.handler` functions. Call this after `native_tasks`, which imports the project."""
+    defining_module = sys.modules.get("penstock.compute.tasks.handler")  # Only projects with handlers import it.
+    if defining_module is None:
+        return []
+    return [*dict.fromkeys(handler for _, handler in defined(defining_module.Handler))]
+
+
 def native_tasks() -> dict[str, Task[..., Any]]:
     """Return the `@penstock.task` functions by name. Raise InvalidArgument if two have the same name."""
     found: dict[str, Task[..., Any]] = {}

@@ -19,7 +19,7 @@ from ...client import Client, connect, connect_async
 from ...client.messages.blame import may_be_fault_of_message
 from ...common.errors import NotFound, PermissionDenied
 from ..tasks.handler import Handler
-from ..tasks.hooks import Hooks
+from ..tasks.hooks import Hooks, around_messages
 from .handler_reporter import HandlerReporter
 
 if TYPE_CHECKING:
@@ -64,7 +64,7 @@ class HandlerService:
                     return
                 client = stack.enter_context(connect(self._endpoints, **options))
                 self._wait_for_names(client)
-                self._is_waiting = False
+                self._is_waiting = False  # From here on, `stop` must not raise.
             except _Stopped:
                 return
             finally:
@@ -179,6 +179,8 @@ class HandlerService:
 
     def _observe(self, handle: Callable[[Message], object], consumer: Consumer) -> Callable[[Message], object]:
         """Wrap `handle`, so that its calls are counted, and its outputs continue the trace of their input."""
+        for open_scope in around_messages:
+            handle = partial(_call_in_scope, open_scope, handle)
         reporter = self._reporter
         is_traced = self._is_traced
 
@@ -202,6 +204,8 @@ class HandlerService:
         self, handle: Callable[[AsyncMessage], Awaitable[object]], consumer: AsyncConsumer
     ) -> Callable[[AsyncMessage], Awaitable[object]]:
         """Do what `_observe` does, for an async handler."""
+        for open_scope in around_messages:
+            handle = partial(_await_in_scope, open_scope, handle)
         reporter = self._reporter
         is_traced = self._is_traced
 
@@ -224,6 +228,18 @@ class HandlerService:
     def _count_error(self, error: Exception, consumer: Consumer | AsyncConsumer) -> None:
         if may_be_fault_of_message(error, consumer._sources):
             self._reporter.failed += 1
+
+
+def _call_in_scope(open_scope: Callable[[], Any], handle: Callable[[Message], object], message: Message) -> object:
+    with open_scope():
+        return handle(message)
+
+
+async def _await_in_scope(
+    open_scope: Callable[[], Any], handle: Callable[[AsyncMessage], Awaitable[object]], message: AsyncMessage
+) -> object:
+    async with open_scope():
+        return await handle(message)
 
 
 def _start_thread(function: Callable[[], None]) -> Future[None]:

@@ -36,6 +36,8 @@ class Hook(NamedTuple):
 
 
 registered: Final[list[Hook]] = []
+# Adapters add functions that return a context manager for each call of a handler. In an event loop, it must be async.
+around_messages: Final[list[Callable[[], Any]]] = []
 
 
 def around_job(function: F) -> F:

@@ -23,6 +23,7 @@ from .....common import own_main
 from .....common.errors import PenstockError
 from .....compute.loading.task_module import imported_with
 from .....compute.tasks.task import Task
+from ...discovery import project_handlers
 from ...relay import Sweeper, databases, has_outbox
 
 TASKS: Final = "penstock.adapters.django.worker"
@@ -85,7 +86,8 @@ def _load_tasks() -> None:
         worker = import_module(TASKS)
     except PenstockError as error:
         raise CommandError(str(error)) from error
-    if not any(isinstance(each, Task) for each in vars(worker).values()):
+    has_tasks = any(isinstance(value, Task) for value in vars(worker).values())
+    if not has_tasks and not project_handlers():
         raise CommandError("No application has a task: define one in APP/tasks.py, and add APP to INSTALLED_APPS.")
     # Count the modules that `manage.py` has already imported as part of the pool's code.
     imported_with[TASKS] = frozenset(sys.modules)
