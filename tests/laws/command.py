@@ -20,6 +20,8 @@ from contextlib import ExitStack
 from multiprocessing import get_context
 from pathlib import Path
 
+from .handlers import plan as handler_plan
+from .handlers import run as handler_run
 from .jobs import plan as job_plan
 from .jobs import run as job_run
 from .jobs.deploys import plan as deploy_plan
@@ -64,6 +66,11 @@ def play_real_pipeline(plan, directory: Path, options: argparse.Namespace) -> di
         return pipeline_run.play_real(plan, stage)
 
 
+def play_handlers(plan, directory: Path, options: argparse.Namespace) -> dict[str, list[str]]:
+    with Stage(directory, Setup(bug=options.bug, interrupted=interrupted)) as stage:
+        return handler_run.play(plan, stage)
+
+
 def play_study(plan, directory: Path, options: argparse.Namespace) -> dict[str, list[str]]:
     return study_run.play(plan, directory, Setup(bug=options.bug))
 
@@ -82,6 +89,7 @@ def play_service(plan, directory: Path, options: argparse.Namespace) -> dict[str
 
 # A subject has a function that draws a plan, and one that plays it and returns the violations by law.
 SUBJECTS = {
+    "handlers": (handler_plan.draw, play_handlers),
     "jobs": (deploy_plan.draw_with_deploy, play_jobs),
     "pipelines": (pipeline_plan.draw, lambda plan, directory, _: pipeline_run.play(plan, directory)),
     "real_pipelines": (pipeline_plan.draw_real, play_real_pipeline),
@@ -102,7 +110,7 @@ def prepare_process() -> None:
 def make_executor(options: argparse.Namespace) -> Executor:
     """Return threads that wait for real programs, or processes for the subjects that patch their interpreter."""
     cores = os.cpu_count() or 1
-    if options.subject in ("jobs", "values", "real_pipelines"):
+    if options.subject in ("jobs", "values", "real_pipelines", "handlers"):
         return ThreadPoolExecutor(options.parallel or (2 * cores if options.subject == "jobs" else cores))
     return ProcessPoolExecutor(options.parallel or cores, get_context("spawn"), prepare_process)
 
@@ -211,7 +219,7 @@ def main() -> int:
     of_real = ["patience", "broker_python", "pool_python"]
     unused = {"jobs": ["reduce"], "pools": ["reduce", "against", *of_real], "services": of_real}
     unused |= dict.fromkeys(("pipelines", "schedules"), ("reduce", "against", "bug", *of_real))
-    unused["studies"] = ["reduce", "against", *of_real]
+    unused |= dict.fromkeys(("studies", "handlers"), ("reduce", "against", *of_real))
     for name in unused.get(options.subject, ["reduce", "against", "patience"]):
         if getattr(options, name) != parser.get_default(name):
             parser.error(f"--{name.replace('_', '-')} does not apply to {options.subject}")
