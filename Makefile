@@ -117,6 +117,9 @@ bench-peers: $(READY) ## Print the tables of the performance page, for the peers
 	@$(INSTALL) --group peers
 	@PYTHONPATH=benchmarks:tests $(BIN)/python -P -m performance --rounds $(ROUNDS) $(ONLY)
 
+bench-handlers: $(READY) ## Check that a handler needs at most 10% more CPU time than its function under Consumer.run.
+	@PYTHONPATH=benchmarks $(BIN)/python -P -m typed_services.overhead --rounds $(ROUNDS)
+
 bench-slurm: $(READY) ## Compare Executor.cluster with submitit and dask-jobqueue on a two-node Slurm. It needs root.
 	@$(INSTALL) --group peers
 	@PYTHONPATH=benchmarks:tests $(BIN)/python -P -m on_slurm --rounds $(ROUNDS)

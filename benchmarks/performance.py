@@ -18,19 +18,20 @@ import psutil
 
 import penstock
 
-# The heading of each section, and the module that prints its tables with the sizes that the page has.
+# The heading of each section, and the modules that print its tables with the sizes that the page has.
 SECTIONS = {
-    "Other brokers": "brokers --seconds 1.5",
-    "Jobs": "job_systems --seconds 1",
-    "MPI batches": "batches",
-    "Single jobs beside other task queues": "task_queues --jobs 4000",
-    "Fixed costs": "fixed_costs",
-    "Large values": "large_values --cases results,result,bytes,inputs,both,shared,tiny,memory",
-    "Pipelines": "pipelines",
-    "A script on Slurm": "on_slurm",
-    "Failover": "failover",
+    "Other brokers": ["brokers --seconds 1.5", "typed_services"],
+    "Jobs": ["job_systems --seconds 1"],
+    "MPI batches": ["batches"],
+    "Single jobs beside other task queues": ["task_queues --jobs 4000"],
+    "Fixed costs": ["fixed_costs"],
+    "Large values": ["large_values --cases results,result,bytes,inputs,both,shared,tiny,memory"],
+    "Pipelines": ["pipelines"],
+    "A script on Slurm": ["on_slurm"],
+    "Failover": ["failover"],
 }
-PEERS = "ardiq celery dask dask-jobqueue dramatiq hyperqueue joblib mpi4py mpich submitit taskiq"
+MODULES = [command.split()[0] for commands in SECTIONS.values() for command in commands]
+PEERS = "ardiq celery dask dask-jobqueue dramatiq faststream hyperqueue joblib mpi4py mpich submitit taskiq"
 
 
 def describe_machine() -> str:
@@ -54,18 +55,26 @@ def describe_run(rounds: int) -> str:
     )
 
 
+def print_tables(command: str, rounds: int) -> int:
+    """Run a module that prints tables, after a blank line, and return its exit code."""
+    click.echo()
+    argv = [sys.executable, "-P", "-m", *command.split(), f"--rounds={rounds}"]
+    return subprocess.run(argv, stdin=subprocess.DEVNULL, check=False).returncode
+
+
 @click.command(help=__doc__)
 @click.option("--rounds", default=5, show_default=True, type=click.IntRange(1), help="The tables have their medians.")
-@click.argument("modules", nargs=-1, type=click.Choice([command.split()[0] for command in SECTIONS.values()]))
+@click.argument("modules", nargs=-1, type=click.Choice(MODULES))
 def main(rounds: int, modules: tuple[str, ...]) -> None:
     click.echo(describe_run(rounds))
     failed = []
-    for heading, command in SECTIONS.items():
-        if modules and command.split()[0] not in modules:
-            continue
-        click.echo(f"\n## {heading}\n")
-        words = [sys.executable, "-P", "-m", *command.split(), f"--rounds={rounds}"]
-        if subprocess.run(words, stdin=subprocess.DEVNULL, check=False).returncode:
+    selected_modules = modules or MODULES
+    for heading, commands in SECTIONS.items():
+        selected_commands = [command for command in commands if command.split()[0] in selected_modules]
+        if selected_commands:
+            click.echo(f"\n## {heading}")
+        exit_codes = [print_tables(command, rounds) for command in selected_commands]
+        if any(exit_codes):
             failed.append(heading)
     if failed:
         raise click.ClickException(f"these sections are incomplete: {', '.join(failed)}")
