@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterator, Mapping
+from collections.abc import AsyncIterator, Coroutine, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager
 from functools import partial
 from secrets import compare_digest
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from ..client import connect_async
 from ..client.async_client import AsyncClient
@@ -23,6 +23,7 @@ from .settings import Settings
 
 IDLE_S: Final = 60.0  # A connection is closed after it has been unused for this many seconds.
 RETRY_FOR: Final = "10s"  # How long to retry the broker. A fail-over takes less time, and people will not wait longer.
+CLOSE_S: Final = 1.0  # How long a server that is stopping waits for its background work.
 CALLERS_MAX: Final = 1_000
 OF_USER_MAX: Final = 500  # The most broker connections, out of CALLERS_MAX, that may belong to one user.
 NEW_MAX: Final = 200  # The most tokens from one host that may wait for the broker to check them.
@@ -155,6 +156,7 @@ class Callers:
         self._callers: dict[Credential, Caller] = {}
         self._new: dict[Credential, Caller] = {}  # Callers whose keys the broker is still checking.
         self._closing: set[asyncio.Task[None]] = set()
+        self._background: set[asyncio.Task[None]] = set()
 
     @property
     def has_users(self) -> bool:
@@ -181,13 +183,26 @@ class Callers:
             await caller.turns.start()
             yield caller
         finally:
-            caller.open -= 1
-            if caller.is_over:
-                self._forget(caller)
-            if not caller.open:
-                loop = asyncio.get_running_loop()
-                caller.idle_since = loop.time()
-                caller.timer = loop.call_later(0 if caller.is_over else IDLE_S, self._close_soon, caller)
+            self._release(caller)
+
+    def run_in_background(self, caller: Caller, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Start work that may outlast the current request. It counts as an open request, so the connection stays."""
+        caller.open += 1
+        task = asyncio.create_task(work)
+        self._background.add(task)
+        task.add_done_callback(self._background.discard)
+        task.add_done_callback(lambda _: self._release(caller))
+        return task
+
+    def _release(self, caller: Caller) -> None:
+        """Count one of the caller's requests as finished, and schedule the end of an idle connection."""
+        caller.open -= 1
+        if caller.is_over:
+            self._forget(caller)
+        if not caller.open:
+            loop = asyncio.get_running_loop()
+            caller.idle_since = loop.time()
+            caller.timer = loop.call_later(0 if caller.is_over else IDLE_S, self._close_soon, caller)
 
     async def log_in(self, user: str, password: str, host: str) -> str:
         """Exchange a password for a token that lasts several hours. Raise Unauthenticated or LimitReached."""
@@ -206,6 +221,11 @@ class Callers:
             await caller.client.logout()
 
     async def close(self) -> None:
+        if self._background:
+            _, unfinished = await asyncio.wait(self._background, timeout=CLOSE_S)
+            for task in unfinished:
+                task.cancel()
+            await asyncio.gather(*unfinished, return_exceptions=True)
         for caller in [*self._callers.values(), *self._new.values()]:
             self._close_soon(caller)
         await asyncio.gather(*self._closing)

@@ -465,8 +465,7 @@ def test_what_would_take_long_to_convert_is_refused(
     web: TestClient, client: penstock.Client, queue: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """One process answers everybody, so nobody may keep it busy for seconds."""
-    for module in ("bodies", "jobs"):
-        monkeypatch.setattr(f"penstock.web.api.{module}.VALUE_MAX", 100)
+    monkeypatch.setattr("penstock.web.api.bodies.VALUE_MAX", 100)
     monkeypatch.setattr("penstock.web.api.bodies.MESSAGES_MAX", 3)
     assert web.post(f"/v1/queues/{queue}/jobs", json=["x" * 100]).status_code == 413
     lines = {"Content-Type": "application/x-ndjson"}

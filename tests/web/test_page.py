@@ -55,6 +55,7 @@ def test_messages_go_back_to_the_queue_if_the_caller_of_a_long_poll_hangs_up(url
 def test_the_ten_commonest_requests_work_as_they_stand_there(url: str, tmp_path: Path) -> None:
     (tmp_path / "key").write_text(f"Authorization: Bearer {KEY}\n")
     consoles = [block for block in blocks(PAGE) if block.language == "console" and block.is_run]
+    consoles = [block for block in consoles if block.note("tested by ") is None]
     *requests, (stream, shown_event) = [example for block in consoles for example in transcript(block)]
     assert len(requests) == 10
     variables = os.environ | {"U": url, "TOKEN": "", "no_proxy": "*"}

@@ -62,6 +62,13 @@ async def value_in(request: Request) -> Any:
         raise Malformed(f"the body is not valid {name}: {error}", f"send JSON, or {MSGPACK}") from error
 
 
+def check_result_size(data: bytes) -> None:
+    """Raise TooLarge if a packed result is too large to be converted to JSON."""
+    size = len(data)
+    if size > VALUE_MAX and (size > PANDAS_MAX or not values.may_hold_pandas(data)):
+        raise TooLarge(f"the result has {size} bytes, too many for JSON", f"ask for it with Accept: {MSGPACK}")
+
+
 async def messages_in(request: Request) -> tuple[list[bytes], dict[str, Any] | None]:
     """Return the messages in the request body, and the headers to give each of them. Raise Malformed or TooLarge."""
     body, kind = await request.body(), media_type(request)

@@ -9,7 +9,7 @@ from fastapi.openapi.utils import get_openapi
 from pydantic import TypeAdapter
 
 from ..errors import Problem
-from . import cluster, events, groups, jobs, messages, queues, schedules, tables, users
+from . import calls, cluster, events, groups, jobs, messages, queues, schedules, tables, users
 
 PREFIX: Final = "/v1"
 KEYS: Final = {
@@ -23,8 +23,8 @@ KEYS: Final = {
 
 api = APIRouter(prefix=PREFIX)
 for each in (
-    queues.queues, messages.api, jobs.api, queues.topics, groups.api, queues.tables, tables.api, schedules.api,
-    events.api, cluster.api, users.api,
+    queues.queues, messages.api, jobs.api, calls.api, queues.topics, groups.api, queues.tables, tables.api,
+    schedules.api, events.api, cluster.api, users.api,
 ):  # fmt: skip
     api.include_router(each)
 
