@@ -291,3 +291,42 @@ def test_endless_work_raises_a_timeout(broker: Broker, client: Client, monkeypat
     fill(client, "circle", [1])
     with pytest.raises(Timeout, match="in a circle"):
         broker.run_handlers(handler("circle", send_to="circle")(lambda event: event))
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_generator_may_refill_the_object_that_it_yields(broker: Broker, client: Client, is_async: bool) -> None:
+    def split(text: str) -> Iterator[dict[str, str]]:
+        event = {}
+        for letter in text:
+            event["letter"] = letter
+            yield event
+
+    async def split_later(text: str) -> AsyncIterator[dict[str, str]]:
+        for event in split(text):
+            yield event
+
+    fill(client, "texts", ["xyz"])
+    client.create_queue("letters")
+    broker.run_handlers(handler("texts", send_to="letters")(split_later if is_async else split))
+    with client.consumer("letters") as letters:
+        assert [letters.receive(5).json()["letter"] for _ in range(3)] == ["x", "y", "z"]
+
+
+def test_a_generator_sends_nothing_if_a_later_event_is_no_json(broker: Broker, client: Client) -> None:
+    @handler("texts", send_to="letters")
+    def split(text: str) -> Iterator[object]:
+        yield text
+        yield object()
+
+    fill(client, "texts", ["xyz"], max_failures=2)
+    client.create_queue("letters")
+    broker.run_handlers(split, until_empty=True)
+    assert (client.describe("texts").dead, client.describe("letters").ready) == (1, 0)
+
+
+def test_a_handler_whose_event_is_annotated_as_the_message_is_refused(broker: Broker) -> None:
+    @handler("texts")
+    def show(message: penstock.Message) -> None: ...
+
+    with pytest.raises(InvalidArgument, match="gets the event, and not the message"):
+        broker.run_handlers(show)
