@@ -52,6 +52,15 @@ def test_a_pool_is_listed_with_its_handlers() -> None:
     assert PoolInfo.from_body(item).handlers == (handler,)
 
 
+def test_a_pool_is_draining_until_its_handlers_have_stopped() -> None:
+    client = Client(World(), "pool")
+    client.do("create", name="orders", kind="queue")
+    for phase, drain in ("running", "draining"), ("drained", "drained"):
+        report(client, "orders", handlers=[HandlerInfo("bill", "orders", "", phase, "", 0, 0)])
+        client.do("pool_drain", pool="a")
+        assert client.do("pools").ok["items"][0]["drain"] == drain
+
+
 def test_an_answer_has_a_bounded_number_of_hosts() -> None:
     world = World()
     pools = [Client(world, f"pool {number}") for number in range(10)]
