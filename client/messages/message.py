@@ -144,7 +144,9 @@ class BaseMessage:
     @property
     def key(self) -> str | None:
         """The ordering key that the producer sent, or `None`."""
-        key: str | None = client_header(self.all_headers, KEY)
+        headers = self._delivery.headers  # A handler asks for each message, so the headers are not copied.
+        header = None if headers is None else headers[self._index]
+        key: str | None = client_header(header, KEY) if header and KEY in header else None
         return key
 
     def traced(self) -> AbstractContextManager[None]:
