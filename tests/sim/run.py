@@ -22,6 +22,7 @@ from .tally import COMMON, MERGING, THINNING, Tally
 
 COUNTED = (COMMON, MERGING, THINNING, *sorted(feature.name for feature in FEATURES))
 COMPLETE_SEEDS = 100  # In a run of this many seeds, every feature must succeed.
+EXTRA_SEEDS = 100  # At most this many further seeds give the features that have not succeeded another chance.
 ID_DIGITS = 7  # of the commit's id: so many that two commits hardly ever share seeds, and short enough to type
 YOUNG_OBJECTS = 100_000  # between two collections of garbage; as they come, these take a tenth of the time
 
@@ -55,9 +56,12 @@ def main() -> int:
                     break
             if done % 50 == 0:
                 click.echo(f"{done} of {len(seeds)} seeds, {time.monotonic() - began:.0f} s")
+    if not failed and len(seeds) >= COMPLETE_SEEDS:
+        failed = close_gaps(tally, seeds.stop)
     if failed:
         first = min(failed)
-        click.echo(f"\n{first.story}\n\nseed {first.seed}: {first.fault}\nagain: {command(1, first.seed)}")
+        again = command(1, first.seed) if first.seed in seeds else command(len(seeds), first_seed)
+        click.echo(f"\n{first.story}\n\nseed {first.seed}: {first.fault}\nagain: {again}")
         return 1
     if not report_features(tally, len(seeds)):
         return 1
@@ -68,11 +72,31 @@ def main() -> int:
     return 0
 
 
+def close_gaps(tally: Tally, first_seed: int) -> list[Outcome]:
+    """Play further seeds of each feature that has not succeeded yet, and return the seeds that failed.
+
+    A short run has only a few seeds of each feature, and their storms may have refused everything by chance.
+    """
+    feature_names = {feature.name for feature in FEATURES}
+    for seed in range(first_seed, first_seed + EXTRA_SEEDS):
+        gaps = tally.find_gaps(COUNTED)
+        if not gaps:
+            break
+
+        click.echo(f"not succeeded yet: {gaps[0]}; playing seed {seed} for it")
+        outcome = run(seed, gaps[0].feature if gaps[0].feature in feature_names else "")
+        if outcome.fault is not None:
+            return [outcome]
+        tally.add(outcome.tally)
+    return []
+
+
 def report_features(tally: Tally, seeds: int) -> bool:
     """Print how often each feature succeeded, and return whether that is enough for this number of seeds."""
     click.echo("\n".join(["Successes and tries of each feature:", *tally.describe(COUNTED)]))
     if seeds >= COMPLETE_SEEDS and (gaps := tally.find_gaps(COUNTED)):
-        click.echo(f"These never succeeded in {seeds} seeds, so the simulation does not test them: {', '.join(gaps)}")
+        names = ", ".join(map(str, gaps))
+        click.echo(f"These never succeeded in {seeds} seeds, so the simulation does not test them: {names}")
         return False
     return True
 

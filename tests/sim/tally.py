@@ -3,9 +3,20 @@
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 COMMON, MERGING, THINNING = "every seed", "merging", "thinning"  # They count like the features of `features/`.
 TRIES_MIN = 100  # A request that was tried less often may have failed by chance.
+
+
+class Gap(NamedTuple):
+    """A feature that never succeeded, or one kind of its requests."""
+
+    feature: str
+    kind: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.kind} in {self.feature}" if self.kind else self.feature
 
 
 @dataclass
@@ -31,11 +42,11 @@ class Tally:
             counts = ", ".join(f"{key[1]} {self.succeeded[key]}/{self.tried[key]}" for key in keys)
             yield f"  {feature}: {counts or 'not tried'}"
 
-    def find_gaps(self, features: Iterable[str]) -> list[str]:
+    def find_gaps(self, features: Iterable[str]) -> list[Gap]:
         """Return the features, and the kinds of requests within the other features, that never succeeded."""
         working = {feature for feature, _ in self.succeeded}
-        gaps = [feature for feature in features if feature not in working]
+        gaps = [Gap(feature) for feature in features if feature not in working]
         for (feature, kind), tries in sorted(self.tried.items()):
             if feature in working and tries >= TRIES_MIN and not self.succeeded[feature, kind]:
-                gaps.append(f"{kind} in {feature}")
+                gaps.append(Gap(feature, kind))
         return gaps

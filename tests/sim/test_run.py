@@ -3,11 +3,12 @@
 import subprocess
 import time
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from sim.features import FEATURES
-from sim.run import COUNTED, choose_first_seed, report_features
+from sim.run import COUNTED, EXTRA_SEEDS, choose_first_seed, close_gaps, report_features
 from sim.tally import Tally
 
 
@@ -58,3 +59,32 @@ def test_a_long_run_fails_if_a_feature_or_one_of_its_requests_never_succeeded(ca
     tally.count("tenants", "append", True)
     tally.count("seeks", "group_seek to latest", True)
     assert report_features(tally, 100)
+
+
+def make_tally_without(missing_feature):
+    tally = Tally()
+    for feature in COUNTED:
+        tally.count(feature, "append", feature != missing_feature)
+    return tally
+
+
+@pytest.mark.slow
+def test_a_feature_that_was_unlucky_gets_further_seeds():
+    tally = make_tally_without("tenants")
+    assert not report_features(tally, 100)
+    assert close_gaps(tally, 6) == []
+    assert report_features(tally, 100)
+
+
+def test_a_feature_that_cannot_succeed_still_fails_the_run(monkeypatch):
+    played = []
+
+    def play_in_vain(seed, feature):
+        played.append(feature)
+        return SimpleNamespace(fault=None, tally=Tally())
+
+    monkeypatch.setattr("sim.run.run", play_in_vain)
+    tally = make_tally_without("tenants")
+    assert close_gaps(tally, 0) == []
+    assert played == ["tenants"] * EXTRA_SEEDS
+    assert not report_features(tally, 100)
