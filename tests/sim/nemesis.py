@@ -30,6 +30,15 @@ ACKED_BEFORE_STORM = 15
 STORM_START_MAX_MS = 4_000
 
 
+def _can_expose(witness: Host, host: Host, copy: Disk) -> bool:
+    """Return whether `witness` has seen writes that the copy lacks, and is one of the members that the copy asks."""
+    members = copy.changes[-1][1] if copy.changes else host.config.members
+    if witness.machine is None or witness.node not in members.everyone:
+        return False
+    report = witness.machine.wires.identities.reports.get(host.node)
+    return report is not None and report.written > copy.write_number
+
+
 class Nemesis:
     """Draws its plan from the world's chance, and then strikes again and again until it is stopped."""
 
@@ -240,17 +249,14 @@ class Nemesis:
             self.world.at(later_ms, self._unless_stopped, self._put_back, host, deepcopy(host.disk))
 
     def _put_back(self, host: Host, copy: Disk) -> None:
-        """Only if another node that runs has heard of later writes: then the older copy must be refused, whatever the
-        others know. There are no other faults until then, since nobody could tell if that node were away."""
+        """Put the older copy back, but only if a running node must refuse it, whatever the other nodes know.
+
+        There are no other faults until then, because the copy goes undetected while that node is away.
+        """
         world = self.world
         others = [other for other in world.hosts.values() if other is not host and other.machine is not None]
-        knows = any(
-            other.machine is not None
-            and (report := other.machine.wires.identities.reports.get(host.node)) is not None
-            and report.written > copy.write_number
-            for other in others
-        )
-        if not knows or host.machine is None or host.is_dead or host.disk.is_broken or not world.may_lose(host):
+        has_witness = any(_can_expose(other, host, copy) for other in others)
+        if not has_witness or host.machine is None or host.is_dead or host.disk.is_broken or not world.may_lose(host):
             return
         self._calm_until_ms = world.now_ms + REFUSED_MS + REFUSED_WRITES * host.slow_ms
         crash_chance, world.crash_chance = world.crash_chance, 0.0

@@ -6,14 +6,14 @@ import pytest
 
 from penstock.peers.commands import AppendMessages, ExpireLease, Extend, Pull, SetProtocol
 from penstock.peers.entry import Entry
-from penstock.peers.raft.messages import TimeoutNow
+from penstock.peers.raft.messages import Members, TimeoutNow
 from penstock.protocol.wire import pack_payload
 from sim.checks import Broken, Checks
 from sim.features import moments
 from sim.features.tasks import PULLS_FOR_TASKS
 from sim.host import Host
 from sim.ledger import Delivery, Ledger
-from sim.nemesis import Nemesis
+from sim.nemesis import Nemesis, _can_expose
 
 TERM = 7
 LEASE, ENDS_MS = 331, 17_000
@@ -136,6 +136,16 @@ def test_operators_restart_no_node_while_an_older_copy_has_to_be_refused() -> No
     assert not is_restarted_for_a_late_member(lost_disk=object())
     assert is_restarted_for_a_late_member(lost_disk=object(), is_dead=True)
     assert is_restarted_for_a_late_member(lost_disk=object(), now_ms=1500)
+
+
+@pytest.mark.parametrize(
+    ("voters", "written", "can_expose"), [((1, 4), 9, True), ((1, 4), 8, False), ((1, 2), 9, False)]
+)
+def test_only_a_member_that_an_older_copy_knows_has_to_expose_it(voters, written, can_expose) -> None:
+    identities = SimpleNamespace(reports={1: SimpleNamespace(written=written)})
+    witness = SimpleNamespace(node=4, machine=SimpleNamespace(wires=SimpleNamespace(identities=identities)))
+    copy = SimpleNamespace(changes=[(5, Members(voters, ()))], write_number=8)
+    assert _can_expose(witness, SimpleNamespace(node=1), copy) is can_expose
 
 
 @pytest.mark.parametrize(("due_ms", "faults"), [(0, 0), (30, 1)])
