@@ -42,6 +42,16 @@ def parse_fullness(message: str) -> Fullness | None:
     return None if found is None else Fullness(int(found[1]), int(found[2]), found[3], int(found[4]))
 
 
+def describe_large_body(size: int, queue: str, limit: int) -> str:
+    return f"a body has {size} bytes, {queue} takes at most {limit}"
+
+
+def parse_body_limit(message: str) -> int | None:
+    """Return the queue's `max_message` in a message from `describe_large_body`, or None for any other message."""
+    match = re.fullmatch(r"a body has \d+ bytes, .+ takes at most (\d+)", message)
+    return None if match is None else int(match[1])
+
+
 def describe_missing(noun: str, name: str) -> str:
     return f"there is no {noun} {name!r}"
 

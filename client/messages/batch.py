@@ -14,11 +14,13 @@ from ..types.headers import Header
 from ..types.message_options import Shape
 
 if TYPE_CHECKING:
+    from ..session.request import Request
     from ..tracing import SendSpan
 
 BATCH_MAX = 1_000  # the default number of messages in a full batch
 BATCH_BYTES = 256 * 2**10
 MESSAGE_OVERHEAD = 16  # the approximate bytes that a message takes beyond its body
+NOT_STORED: Mapping[str, Any] = {"offset": -1, "index": 0}  # stands in for the reply to a refused batch
 
 # The origin (see `tracked_sends.py`) and the `Sender.number` of an asyncio task that sends or acks. Each message has
 # two of these, so they are plain tuples of numbers, which the garbage collector ignores.
@@ -57,7 +59,9 @@ class Batch:
         "log_index",
         "max_bytes",
         "max_messages",
+        "number",
         "offset",
+        "outcomes",
         "senders",
         "sent",
         "shape",
@@ -66,6 +70,7 @@ class Batch:
         "terms",
         "times",
         "tracked",
+        "unseen",
     )
 
     def __init__(
@@ -84,8 +89,12 @@ class Batch:
         self.full = False  # true if the batch must be sent before another message is added
         self.born_ms = born_ms
         self.sent = False
+        self.number = 0  # the position among the batches that its producer has sent
         self.done = False
         self.offset = -1
+        # Each message's offset or error, if the batch had large messages and no lane.
+        self.outcomes: Sequence[int | PenstockError] = ()
+        self.unseen: set[int] | None = None  # the indexes of the errors in `outcomes` that no receipt has raised
         self.terms = 0  # `Terms.count` when the reply arrived
         self.log_index = 0  # the index of the log entry that stores the batch
         self.answer: Mapping[str, Any] = {}
@@ -162,6 +171,10 @@ class Part(NamedTuple):
     offset: int
     error: PenstockError | None = None
     blames_input: bool = False  # Whether the refusal is the fault of the received message for which they were sent.
+
+
+# Sends a number of a batch's messages, from an index on, and passes the answered request to a function.
+Append = Callable[[Batch, int, int, Callable[["Request"], None]], None]
 
 
 class BatchOwner(Protocol):

@@ -6,12 +6,13 @@ is over. So a single message leaves at once, and under load each batch grows whi
 
 from __future__ import annotations
 
-from ...common.errors import InvalidArgument, PenstockError
+from ...common.errors import AlreadyExists, InvalidArgument, PenstockError, QueueFull, TooLarge
 from ..types.message_options import Shape
 from .batch import BATCH_BYTES, BATCH_MAX, Batch
 
 IN_FLIGHT_MAX = 16  # `send` blocks once this many batches are unanswered
 IN_FLIGHT_BYTES = 16 * 2**20
+NEVER_STORED = TooLarge, QueueFull, AlreadyExists, InvalidArgument  # After a timeout, a batch may still be stored.
 
 
 class Batcher:
@@ -29,6 +30,8 @@ class Batcher:
         self.in_flight_bytes = 0
         self.parked: set[Batch] = set()  # the batches of `in_flight` that are in a backlog, which has its own limit
         self.is_crowded = False
+        self.last_stored = 0  # the highest `Batch.number` of an answered batch whose messages may be stored
+        self._sent_count = 0
         self._linger_ms = linger_ms
         self._max, self._bytes = batch_max, batch_bytes
 
@@ -58,6 +61,8 @@ class Batcher:
         if batch is self.open:
             self.open = None
         batch.sent = True
+        self._sent_count += 1
+        batch.number = self._sent_count
         is_alone, self.in_flight[batch] = not self.in_flight, None
         self.in_flight_bytes += batch.size
         if not is_alone or self.in_flight_bytes >= IN_FLIGHT_BYTES:
@@ -82,6 +87,9 @@ class Batcher:
             self.in_flight_bytes -= batch.size
         if self.is_crowded:
             self._count()
+        may_be_stored = offset >= 0 or not isinstance(error, NEVER_STORED)
+        if may_be_stored and batch.number > self.last_stored:
+            self.last_stored = batch.number
         batch.bodies, batch.headers, batch.shape, batch.times = [], None, None, []
         batch.offset, batch.log_index = offset, log_index
         batch.error, batch.done = error, True

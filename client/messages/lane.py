@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Callable
 from functools import partial
 from typing import Final, Protocol
 
@@ -21,8 +20,9 @@ from ..connection.base_connection import BaseConnection
 from ..connection.steps import Deadline, Steps, Wait
 from ..session.request import Request
 from .backlog import Backlog
-from .batch import Batch, TrackedBatch, join_batches
+from .batch import Append, Batch, TrackedBatch, join_batches
 from .blame import MISSING_MS, never_fits
+from .large_messages import Oversize, find_oversize
 from .refusals import LOOK_MS, WARN_MS
 
 PAUSE_MIN_MS: Final = 5
@@ -41,9 +41,6 @@ LOST: Final = (
     "%d messages for %r are lost: the queue is still full, and the messages that they were sent for are acknowledged; "
     "give a queue that feeds itself room for all its work, or no limit"
 )
-
-# Sends a number of a batch's messages, from an index on, and passes the answered request to a function.
-Append = Callable[[Batch, int, int, Callable[[Request], None]], None]
 
 log = logging.getLogger("penstock")
 
@@ -71,6 +68,8 @@ class Lane:
         self._connection, self._inputs, self._append = connection, inputs, append
         self._waiting: deque[TrackedBatch] = deque()
         self._added = self._flying = 0
+        self._last_stored = 0  # The highest number of a batch that has stored messages.
+        self._oversizes: dict[TrackedBatch, Oversize] = {}  # Batches to split, unless a request in flight overtakes.
         self._is_barred = False  # Whether nothing may follow the requests in flight.
         self._is_unlimited: bool | None = None  # None until the broker has been asked.
         self._alarm = Alarm(connection, self._advance)
@@ -157,6 +156,8 @@ class Lane:
             self._accept(group, count, request)
         else:
             self._refuse(group, count, request.error)
+        if self._oversizes and self._flying == 1:
+            self._give_up_overtaken()
         self._flying -= 1
         if not self._flying:
             self._is_barred = False
@@ -169,6 +170,8 @@ class Lane:
         self._size = max(self._size, 2 * count if self._may_grow else count)
         self._may_grow, self._pause_ms, self._missing_ms = True, PAUSE_MIN_MS, None
         head, offset = group[0], request.body["offset"]
+        if head.number > self._last_stored:
+            self._last_stored = head.number
         if count < len(head.batch.bodies):
             head.batch.answer = request.body
             head.add_part(count, offset)
@@ -207,6 +210,11 @@ class Lane:
         if len(group) > 1 and (is_hopeless or fullness):
             self._size = max(1, size)
             self._put_back(group)
+        elif count > 1 and (oversize := find_oversize(self.queue, head.batch, error)) and not self._may_be_owed(head):
+            self._oversizes[head] = oversize
+            self._size = size
+            self.is_full = False
+            self._repeat(group)
         elif not (self.is_repeating or isinstance(error, OUTAGES) or any(map(self._may_be_owed, group))):
             for tracked in group if is_hopeless or is_taken else [*group, *self._take_sequels(group)]:
                 self._give_up(tracked, error)
@@ -225,6 +233,17 @@ class Lane:
                 self._size = size
             elif self._flying == 1:  # Otherwise further refusals are on their way.
                 self._pause(error)
+
+    def _give_up_overtaken(self) -> None:
+        """Refuse the neighbours of large messages if a later batch is stored, since no ack needs them."""
+        oversizes = self._oversizes
+        self._oversizes = {}
+        for tracked, oversize in oversizes.items():
+            if tracked.number < self._last_stored and tracked in self._waiting:
+                self._waiting.remove(tracked)
+                for body in tracked.batch.bodies[tracked.cursor :]:
+                    tracked.add_part(1, -1, oversize.explain(body))
+                self._finish(tracked)
 
     def _take_sequels(self, group: list[TrackedBatch]) -> list[TrackedBatch]:
         """Remove and return the waiting batches that would leave a gap in the outputs of a released input."""

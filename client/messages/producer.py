@@ -13,7 +13,7 @@ import logging
 import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cached_property, partial
-from typing import Any, Generic, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack
 
 from ...common.errors import Closed, InvalidArgument, PenstockError, TooLarge, shown
 from ...common.units import Duration, duration_ms, size_bytes
@@ -32,7 +32,7 @@ from ..types.headers import Header, Headers, many_headers, one_header, with_own,
 from ..types.message_options import BatchOptions, Properties, SendOptions, Shape, pack_batch, pack_properties
 from ..types.queues import has_room
 from . import at_exit
-from .batch import BATCH_BYTES, BATCH_MAX, MESSAGE_OVERHEAD, Batch, Carrier, TrackedBatch
+from .batch import BATCH_BYTES, BATCH_MAX, MESSAGE_OVERHEAD, NOT_STORED, Batch, Carrier, TrackedBatch
 from .batcher import Batcher
 from .in_order import PART_MAX, InOrder, Sent, args_of, parts
 from .leaving import unless_abandoned
@@ -40,12 +40,14 @@ from .receipt import BaseReceipt, Receipt, timed_out
 from .refusals import LOOK_MS, REFUSED_MAX, SENDER, WARN_MS, Refusals, find_sender
 from .tracked_sends import SendTracker, find_tracker
 
+if TYPE_CHECKING:
+    from .large_messages import Resender
+
 R = TypeVar("R", bound=BaseReceipt)
 
 NEVER_MS = 2**62
 CLOSE = "close the producer before exiting to get errors as exceptions"
 NO_ARGS: Mapping[str, Any] = {}
-NOT_STORED: Mapping[str, Any] = {"offset": -1, "index": 0}
 _JSON_HEADER: dict[str, Any] = {"content-type": "application/json"}  # Messages share it, so it must never be changed.
 
 _get_sender = SENDER.get
@@ -127,6 +129,7 @@ class BaseProducer(Generic[R]):
         self._batcher = Batcher(self._linger_ms, min(batch_max, session.max_batch), batch_size)
         self._dead: PenstockError | None = None
         self._refused = Refusals()
+        self._resender: Resender | None = None  # The first message that is too large for the queue creates it.
         self._identify = self._make_identify()
         self._waits_later = False  # true for the producer of an executor, which reads all its receipts
         self._warn_ms = 0
@@ -415,6 +418,12 @@ class BaseProducer(Generic[R]):
 
     def _send(self, batch: Batch) -> None:
         self._batcher.sent(batch)
+        if self._resender is None:
+            self._transmit(batch)
+        else:
+            self._resender.add(batch)
+
+    def _transmit(self, batch: Batch) -> None:
         if batch.tracked is not None:
             batch.tracked.lane.add(batch.tracked)
         else:
@@ -422,7 +431,24 @@ class BaseProducer(Generic[R]):
             _append(self._connection, self.queue, batch, 0, count, partial(self._answered, batch, count))
 
     def _answered(self, batch: Batch, count: int, request: Request) -> None:
-        self._end(batch, request.body if request.error is None else NOT_STORED, request.error, count)
+        if request.error is None:
+            self._end(batch, request.body, None, count)
+        elif isinstance(request.error, TooLarge) and not self._waits_later:
+            self._handle_too_large(batch, request.error)
+        else:
+            self._end(batch, NOT_STORED, request.error, count)
+
+    def _handle_too_large(self, batch: Batch, error: TooLarge) -> None:
+        from .large_messages import Resender, find_oversize
+
+        oversize = find_oversize(self.queue, batch, error)
+        if oversize is None:
+            self._end(batch, NOT_STORED, error, len(batch.bodies))
+            return
+
+        if self._resender is None:
+            self._resender = Resender(self, partial(_append, self._connection, self.queue))
+        self._resender.note_refusal(batch, oversize)
 
     def _park(self, batch: Batch) -> None:
         self._batcher.park(batch)
@@ -447,6 +473,8 @@ class BaseProducer(Generic[R]):
             batch.senders = []
             if (tracked := batch.tracked) is not None and not tracked.parts:
                 batch.tracked, tracked.shares = None, []
+        if self._resender is not None:
+            self._resender.advance()
         if self._batcher.open is not None:
             self._send_if_due()
         elif not self._batcher.in_flight and not self._refused.batches:
@@ -484,6 +512,9 @@ class Producer(SyncMethods, BaseProducer[Receipt], Closing):
     A batch that would exceed a queue's limit is refused as a whole. With small limits, wait for each receipt, or check
     `can_send`. If you send between receiving a message and acknowledging it, the client repeats refused messages, and
     the ack waits for them. Any other refusal that you do not look at is logged.
+
+    With `send` and `send_json`, a message above the queue's `max_message` is refused alone. Only if a later batch is
+    already stored is the rest of its batch refused too, to keep the order.
 
     Attributes:
         queue: The name of the queue or topic.

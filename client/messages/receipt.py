@@ -76,7 +76,7 @@ class BaseReceipt:
         if isinstance(outcome := self._read(), int):
             return outcome
         with self._producer._lock:
-            note_seen(batch)
+            note_seen(batch, self._index)
         raise outcome
 
     def _read(self) -> int | PenstockError:
@@ -84,6 +84,8 @@ class BaseReceipt:
         tracked = batch.tracked
         if tracked is not None and tracked.parts:
             return tracked.tell(self._index)
+        if batch.outcomes:
+            return batch.outcomes[self._index]
         return batch.error or batch.offset + self._index
 
 

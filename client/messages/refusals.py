@@ -27,10 +27,16 @@ def find_sender(ident: int) -> Sender:
     return sender
 
 
-def note_seen(batch: Batch) -> None:
-    """Note that a receipt has raised the refusal of a batch."""
+def note_seen(batch: Batch, index: int) -> None:
+    """Note that the receipt of the message at `index` has raised the refusal of a batch."""
     batch.error_seen = True
     (batch.senders[0] if len(batch.senders) == 1 else SENDER.get()).refused.pop(batch, None)
+
+    if batch.unseen is not None:
+        batch.unseen.discard(index)
+        if not batch.unseen:  # The messages of all other senders are stored.
+            for sender in batch.senders:
+                sender.refused.pop(batch, None)
 
 
 def _explain(refused: Iterable[Batch]) -> list[str]:
