@@ -21,8 +21,8 @@ if TYPE_CHECKING:
     from ...common.spreadsheets.table_file import TableFile
     from ...compute.tasks.signature import Signature
     from .cells import Cells
+    from .table_input import TableInput
 
-JSON_LINES: Final = (".jsonl", ".ndjson")
 SHOWN_MAX: Final = 10  # The number of jobs that --dry-run prints.
 
 
@@ -39,7 +39,8 @@ def table_flags(function: Decorated) -> Decorated:
     return decorated(function, [
         click.option(
             "--from", "from_file", metavar="FILE",
-            help="Submit one job for each row of a CSV, TSV, .xlsx or .jsonl file. Pass - for CSV on stdin.",
+            help="Submit one job for each row of a CSV, TSV, .xlsx or .jsonl file, which may be compressed with gzip. "
+            "Pass - for stdin.",
         ),
         click.option("--sheet", metavar="NAME", help="Sheet of the workbook.  [default: the only one with contents]"),
         click.option("--header-line", type=click.IntRange(1), metavar="N", help="Line that names the columns."),
@@ -95,10 +96,12 @@ class Source(NamedTuple):
         """Yield the arguments of a task for each row. An empty cell leaves its argument out."""
         from .cells import LABEL, MISSING, kind_of  # Imported late to keep startup fast.
 
-        if self.from_file.lower().endswith(JSON_LINES):
-            yield from self._objects(labels)
-            return
-        table, places = self._table()
+        with self._open() as content:
+            if content.is_json_lines:
+                yield from _read_objects(content, labels)
+                return
+            table, places = self._table(content)
+
         names = [table.header.cells[place] for place in places]
         for label in labels:
             _check_column(f"--label {label}", label, names)
@@ -121,11 +124,13 @@ class Source(NamedTuple):
         """Yield the cells of each row as words for a command. All columns are labels, too."""
         from .cells import MISSING, WORD  # Imported late to keep startup fast.
 
-        if self.from_file.lower().endswith(JSON_LINES):
-            for line, found, _ in self._objects(()):
-                yield Row(line, {name: it if type(it) is str else json.dumps(it) for name, it in found.items()}, found)
-            return
-        table, places = self._table()
+        with self._open() as content:
+            if content.is_json_lines:
+                for line, row, _ in _read_objects(content, ()):
+                    yield Row(line, {name: it if type(it) is str else json.dumps(it) for name, it in row.items()}, row)
+                return
+            table, places = self._table(content)
+
         columns = [(table.header.cells[place], place) for place in places]
         cells = self._cells(table, places, {name: WORD for name, _ in columns})
         for line, texts in table.lines:
@@ -140,24 +145,15 @@ class Source(NamedTuple):
             self._note(text)
         return cells
 
-    def _objects(self, labels: Sequence[str]) -> Iterator[Row]:
-        seen: set[str] = set()
-        with opened(self.from_file) as file:
-            for line, text in enumerate(text_lines(file, self.from_file), 1):
-                if not text.strip():
-                    continue
-                where, hint = f"{self.from_file}, line {line}", 'write one object on each line, such as {"x": 3}'
-                if not isinstance(found := parse_json(text, where, hint), dict):
-                    raise InvalidArgument(f"{where} is {shown(found)}", hint)
-                seen.update(found)
-                own = {name: found.pop(name) for name in labels if name in found}
-                yield Row(line, found, own)
-        if not seen:
-            raise InvalidArgument(f"{self.from_file} has no rows", "write one object on each line")
-        for label in labels:
-            _check_column(f"--label {label}", label, sorted(seen))
+    @contextmanager
+    def _open(self) -> Iterator[TableInput]:
+        from .table_input import unpack_table  # Imported late to keep startup fast.
 
-    def _table(self) -> tuple[TableFile, list[int]]:
+        has_layout = any(option is not None for option in (self.sheet, self.header_line, self.delimiter))
+        with opened(self.from_file) as file, unpack_table(file, self.from_file, has_layout) as content:
+            yield content
+
+    def _table(self, content: TableInput) -> tuple[TableFile, list[int]]:
         """Read the table, and return it with the indexes of its columns of values."""
         from ...common.spreadsheets.table_file import table_of  # Imported late to keep startup fast.
         from .table_rows import LAYOUT_HINT, jobs_of
@@ -165,9 +161,7 @@ class Source(NamedTuple):
         delimiter = "\t" if self.delimiter in ("tab", "\\t") else self.delimiter
         if delimiter is not None and (len(delimiter) != 1 or delimiter in '"\r\n'):
             raise InvalidArgument(f"--delimiter is {delimiter!r}", "give one character, such as ';', or tab")
-        name = "stdin" if self.from_file == "-" else self.from_file
-        with opened(self.from_file) as file:
-            table = table_of(file, name, delimiter, self.header_line, self.sheet, LAYOUT_HINT)
+        table = table_of(content.file, content.name, delimiter, self.header_line, self.sheet, LAYOUT_HINT)
         strings = [each.removesuffix("=str") for each in self.types]
         return jobs_of(table, self.header_line is not None, strings, self._note)
 
@@ -185,6 +179,26 @@ class Source(NamedTuple):
 
     def _note(self, text: str) -> None:
         output.note(json.dumps({"warning": text}) if self.as_json else text)
+
+
+def _read_objects(content: TableInput, labels: Sequence[str]) -> Iterator[Row]:
+    """Yield a row for each line of JSON Lines."""
+    columns: set[str] = set()
+    hint = 'write one object on each line, such as {"x": 3}'
+    for line, text in enumerate(text_lines(content.file, content.name), 1):
+        if not text.strip():
+            continue
+        where = f"{content.name}, line {line}"
+        if not isinstance(values := parse_json(text, where, hint), dict):
+            raise InvalidArgument(f"{where} is {shown(values)}", hint)
+        columns.update(values)
+        row_labels = {name: values.pop(name) for name in labels if name in values}
+        yield Row(line, values, row_labels)
+
+    if not columns:
+        raise InvalidArgument(f"{content.name} has no rows", "write one object on each line")
+    for label in labels:
+        _check_column(f"--label {label}", label, sorted(columns))
 
 
 def _check_column(option: str, name: str, names: Sequence[str]) -> None:

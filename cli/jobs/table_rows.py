@@ -38,7 +38,7 @@ def jobs_of(table: TableFile, has_header: bool, strings: Collection[str], note: 
     header, where = table.header, f"{table.name}, line {table.header.number}"
     sample = [*islice(table.lines, SAMPLE)]
     if header.cells[0].startswith(("{", "[")):
-        raise InvalidArgument(f"{where} looks like JSON", "name the file .jsonl, with one object on each line")
+        raise InvalidArgument(f"{where} looks like JSON", "write one object on each line, and nothing else")
     if not sample:
         raise InvalidArgument(f"{where}: the header has no rows below it", f"add a row for each job{LAYOUT_HINT}")
     places = [*range(len(header.cells))]

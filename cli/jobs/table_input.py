@@ -1,0 +1,181 @@
+"""Recognizes the compression and the format of the input of --from, which may be a pipe without a telling name."""
+
+from __future__ import annotations
+
+import gzip
+import io
+import os
+import re
+import shlex
+import zlib
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any, BinaryIO, Final, NamedTuple, cast
+
+from ...common.errors import InvalidArgument
+from ...common.text.decoding import PART_BYTES, WIDE
+
+GZIP: Final = b"\x1f\x8b"
+ZIP: Final = b"PK\x03\x04"
+JSON_LINES: Final = (".jsonl", ".ndjson")
+JSON_START: Final = re.compile(r"""\s*(\[\s*)?\{\s*(["']|\}\s*$)""", re.MULTILINE)
+CHECKED_BYTES: Final = 256 << 20  # After a bad line, at most this much is unpacked to see whether the file is damaged.
+
+
+class Packing(NamedTuple):
+    """A format that --from does not read. `command` writes the content to stdout, or extracts an archive's files."""
+
+    name: str
+    command: str
+    is_archive: bool = False
+
+
+PACKINGS: Final = {
+    GZIP: Packing("gzip twice", "gzip -dc"),  # The outer layer has been removed by the time that this is compared.
+    rb"BZh[1-9](1AY&SY|\x17rE8P)": Packing("bzip2", "bzip2 -dc"),
+    rb"\xfd7zXZ\x00": Packing("xz", "xz -dc"),
+    rb"\x5d\x00\x00": Packing("lzma", "xz -dc"),
+    rb"\x28\xb5\x2f\xfd|[\x50-\x5f]\x2a\x4d\x18": Packing("zstd", "zstd -dc"),
+    rb"(\x04\x22\x4d|\x02\x21\x4c)\x18": Packing("lz4", "lz4 -dc"),
+    rb"LZIP\x01": Packing("lzip", "lzip -dc"),
+    rb"\x89LZO\x00": Packing("lzop", "lzop -dc"),
+    rb"\x1f\x9d": Packing("compress", "gzip -dc"),
+    rb"7z\xbc\xaf\x27\x1c": Packing("7-Zip", "7z x", is_archive=True),
+    rb"Rar!\x1a\x07": Packing("RAR", "unrar x", is_archive=True),
+    rb"(?s).{257}ustar(\x00|  \x00)": Packing("tar", "tar -xf", is_archive=True),
+}
+
+
+class TableInput(NamedTuple):
+    """The unpacked content of the input, its name for messages, and its format."""
+
+    file: BinaryIO
+    name: str
+    is_json_lines: bool
+
+
+class _Rewound(io.RawIOBase):
+    """A stream that repeats the bytes that were already read from a file, and then continues with the file."""
+
+    def __init__(self, head: bytes, file: BinaryIO) -> None:
+        self._head = io.BytesIO(head)
+        self._file = file
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        data = self._head.read(len(buffer)) or self._file.read(len(buffer))
+        buffer[: len(data)] = data
+        return len(data)
+
+
+@contextmanager
+def unpack_table(file: BinaryIO, path: str, has_layout: bool) -> Iterator[TableInput]:
+    """Unpack a file if it is compressed with gzip, and recognize its format. Raises InvalidArgument.
+
+    `has_layout` says that the user has given an option that only CSV files and workbooks have.
+    """
+    name = "stdin" if path == "-" else path
+    head, file = _peek(file)
+    if not head.startswith(GZIP):
+        yield _recognize(file, head, path, name, has_layout, is_gzip=False)
+        return
+
+    try:
+        with gzip.GzipFile(fileobj=file, mode="rb") as unpacked:
+            head, content = _peek(cast(BinaryIO, unpacked))
+            table = _recognize(content, head, path, name, has_layout, is_gzip=True)
+            try:
+                yield table
+            except InvalidArgument:
+                # Damage may first show as a bad line, because the checksum is at the end of the file.
+                unpacked.seek(CHECKED_BYTES, os.SEEK_CUR)
+                raise
+    except (EOFError, gzip.BadGzipFile, zlib.error) as error:
+        raise InvalidArgument(
+            f"{name} is a damaged or incomplete gzip file, so no job is submitted: {error}",
+            "download or compress it again",
+        ) from error
+
+
+def _peek(file: BinaryIO) -> tuple[bytes, BinaryIO]:
+    """Return the first bytes of a file or pipe, and a stream that still has its whole content."""
+    head = file.read(PART_BYTES)
+    if len(head) < PART_BYTES:  # A terminal would wait for more input if it were read again.
+        return head, io.BytesIO(head)
+    return head, io.BufferedReader(_Rewound(head, file), PART_BYTES)
+
+
+def _recognize(file: BinaryIO, head: bytes, path: str, name: str, has_layout: bool, is_gzip: bool) -> TableInput:
+    """Return the content with its format. JSON Lines stays a stream, whereas other tables are read into memory."""
+    for pattern, packing in PACKINGS.items():
+        if re.match(pattern, head):
+            raise _make_refusal(packing, path, name, is_gzip)
+
+    has_suffix = path.lower().removesuffix(".gz").endswith(JSON_LINES)
+    is_zip = head.startswith(ZIP)
+    if (has_suffix and not is_zip) or (not has_layout and _is_json(head)):
+        return TableInput(file, name, is_json_lines=True)
+
+    from ...common.spreadsheets.table_file import BYTES_MAX  # Imported late, because JSON Lines does not need it.
+
+    data = file.read(BYTES_MAX + 1)
+    if is_gzip and len(data) > BYTES_MAX:
+        raise InvalidArgument(
+            f"{name} unpacks to more than {BYTES_MAX >> 20} MiB", "split it into several files, or use JSON Lines"
+        )
+    if is_zip and (archive := _find_zip_packing(data, _is_file(path) and not is_gzip)):
+        raise _make_refusal(archive, path, name, is_gzip)
+    return TableInput(io.BytesIO(data), name, is_json_lines=False)
+
+
+def _is_json(head: bytes) -> bool:
+    """Return whether a file starts with a JSON object, unless that object is only the title of a CSV file."""
+    text = head.decode("utf-16" if head.startswith(WIDE) else "utf-8-sig", errors="replace")
+    if not JSON_START.match(text):
+        return False
+
+    first, *others = filter(None, map(str.strip, text.split("\n")))
+    is_title = first.endswith("}") and len(others) > 1 and not any(line.startswith("{") for line in others)
+    return not is_title
+
+
+def _find_zip_packing(data: bytes, is_file: bool) -> Packing | None:
+    """Return how to unpack a zip archive, or None if it may be a workbook, which is a zip archive too."""
+    import zipfile  # Imported late, because CSV files do not need it.
+
+    try:
+        members = zipfile.ZipFile(io.BytesIO(data)).namelist()
+    except (zipfile.BadZipFile, NotImplementedError, ValueError):  # The reader of workbooks reports the damage.
+        return None
+    if "[Content_Types].xml" in members or "mimetype" in members:
+        return None
+    if len(members) == 1 and is_file:
+        return Packing("zip", "unzip -p")
+    return Packing("zip", "unzip", is_archive=True)
+
+
+def _is_file(path: str) -> bool:
+    """Return whether another command could read the input by its path."""
+    return path != "-" and not path.startswith(("/dev/fd/", "/dev/stdin")) and os.path.isfile(path)
+
+
+def _make_refusal(packing: Packing, path: str, name: str, is_gzip: bool) -> InvalidArgument:
+    """Return the error for a format that --from does not read, with the command that unpacks it."""
+    quoted = shlex.quote(f"./{path}" if path.startswith("-") else path) if _is_file(path) else ""
+    needs_gunzip = is_gzip and packing.name not in ("tar", "gzip twice")
+    if packing.is_archive and not quoted:
+        hint = f"save it as a file, extract the table with `{packing.command} FILE`, and give the table to --from"
+    elif packing.is_archive and needs_gunzip:
+        hint = f"unpack it with `gzip -dc {quoted} > FILE`, and extract the table with `{packing.command} FILE`"
+    elif packing.is_archive:
+        hint = f"extract the table with `{packing.command} {quoted}`, and give the table to --from"
+    else:
+        steps = ["gzip -dc", packing.command] if needs_gunzip else [packing.command]
+        steps[0] = f"{steps[0]} {quoted}".rstrip()
+        source = "the output of" if quoted else "it through"
+        hint = f"pipe {source} `{' | '.join(steps)}` into this command, with --from -"
+
+    verb = "packed" if packing.is_archive else "compressed"
+    return InvalidArgument(f"{name} is {verb} with {packing.name}, which --from does not unpack", hint)
