@@ -19,7 +19,7 @@ from ..common import output
 from ..common.exit_codes import SIGNALLED, stop_by_signal
 from ..common.flags import given
 from ..common.message_flags import message_flags
-from ..common.once import once_option, stored_lines
+from ..common.once import once_option, stored_lines, warn_of_skipped
 from ..common.options import Command, Options, complete_names, duration
 from ..common.positions import position
 
@@ -83,6 +83,7 @@ def push(options: Options, /, name: str, body: str | None, file: Path | None, on
             more = {} if last is None else {"last": last}
             more |= {} if once is None else {"pushed_before": before}
             output.print_json({"name": name, "pushed": sent, **more})
+            warn_of_skipped(once, before, sent, "message", as_json=True)
         else:
             now = sent - before
             summary = "1 message published" if now == 1 else f"{now} messages published"

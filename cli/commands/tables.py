@@ -16,7 +16,7 @@ from ..common import output
 from ..common.exit_codes import OK, SIGNALLED, stop_by_signal
 from ..common.flags import given, queue_flags
 from ..common.json_text import parse_value
-from ..common.once import once_option
+from ..common.once import once_option, warn_of_skipped
 from ..common.options import CommandGroup, Options, ReadCommand, complete_names, confirm, duration
 from ..common.other_words import earlier
 from ..common.told import told
@@ -293,6 +293,8 @@ def import_(options: Options, table: str, replace: bool, once: str | None) -> No
     """
     with options.connect() as client, output.counted(text_lines(sys.stdin.buffer), "lines") as lines:
         counts = import_rows(client, table, lines, replace, once)
+    skipped_count = counts.get("written_before", 0)
+    warn_of_skipped(once, skipped_count, skipped_count + counts["written"], "row", options.json)
     output.one({"name": table, **counts}, options.json)
 
 

@@ -9,6 +9,7 @@ from typing import Final
 import click
 
 from ...common.errors import Closed, InvalidArgument, NoQuorum, PenstockError, SessionExpired, Timeout
+from . import output
 
 # After these errors, it is unknown whether the last request took effect.
 UNKNOWN: Final = (Closed, NoQuorum, SessionExpired, Timeout)
@@ -42,6 +43,22 @@ def stored_lines(
         elif once is not None:
             go_on(error, once, "")
         raise
+
+
+def warn_of_skipped(
+    once: str | None, skipped_count: int, total: int, noun: str, as_json: bool, expired_count: int = 0
+) -> None:
+    """Say how many jobs, messages or rows an earlier command with the same --once had stored, if there are any."""
+    if not skipped_count:
+        return
+
+    nouns = noun if total == 1 else f"{noun}s"
+    pronoun = "it" if skipped_count == 1 else "them"
+    text = f"skipped {skipped_count:,} of {total:,} {nouns}, because --once {once} has submitted {pronoun} before"
+    if expired_count:
+        verb = "is" if expired_count == 1 else "are"
+        text += f"; {expired_count:,} {verb} expired, which may mean purged: use another ID to run again"
+    output.warn(text, as_json)
 
 
 def go_on(error: PenstockError, once: str | None, rest: str) -> None:

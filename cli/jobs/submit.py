@@ -34,7 +34,17 @@ from ..common.options import DEMO_TASKS, Command, Options, complete_names, durat
 from .from_table import SHOWN_MAX, Source, print_dry_run, table_flags
 from .notify import check_notify, notify_option, watch_submitted
 from .results import note_other_code, print_results
-from .submitted import LINE, NUMBER, check_max_dead, ids_in, limit_dead, note_retention, print_ids, stored_jobs
+from .submitted import (
+    LINE,
+    NUMBER,
+    check_max_dead,
+    ids_in,
+    limit_dead,
+    note_retention,
+    print_ids,
+    stored_jobs,
+    submit_jobs,
+)
 
 if TYPE_CHECKING:
     from ...compute.tasks.task import Task
@@ -206,7 +216,7 @@ def submit(
             check_notify(client, notify)
             check_max_dead(client, max_dead)
             with stored_jobs(options, values["once"], array or lines, LINE if lines else NUMBER):
-                jobs = client._run(client._submit_packed(spec, packed))
+                jobs = submit_jobs(client, spec, packed, options)
             limit_dead(client, jobs, max_dead)
             watch_submitted(client, jobs.id, notify)
             note_retention(client, jobs, options)
@@ -308,7 +318,7 @@ def _is_served_by_demo(options: Options) -> bool:
 def _meant(queue: str, word: str) -> str:
     """Return a hint for a file name or for JSON that was typed in the wrong place, or ""."""
     quoted = shlex.quote(word)
-    if word.lower().endswith((".csv", ".tsv", ".xlsx", ".jsonl")):
+    if word.lower().removesuffix(".gz").endswith((".csv", ".tsv", ".xlsx", ".jsonl")):
         return f"to submit a job for each row, type `penstock job submit {queue} --from {quoted}`"
     if word.endswith(".py"):
         return f"submit to the queue of a task, or run the script with `penstock job run -- python {quoted}`"

@@ -9,11 +9,13 @@ from typing import TYPE_CHECKING
 from ...common.errors import InvalidArgument, PenstockError, QueueFull
 from ...common.units import duration_text
 from ..common import output
-from ..common.once import go_on
+from ..common.once import go_on, warn_of_skipped
 from ..common.options import Options
 
 if TYPE_CHECKING:
     from ...client import Client, JobArray
+    from ...client.jobs.packed_jobs import PackedJobs
+    from ...client.jobs.spec import JobSpec
 
 LINE = "line"  # The word for a job's position in hints, when the jobs come from the lines of stdin.
 NUMBER = "number"  # The word for a job's position in hints, when the jobs come from the numbers of --array.
@@ -33,6 +35,16 @@ def print_ids(ids: Iterable[str], options: Options) -> None:
             output.print_json({"id": id})
         else:
             output.print_line(id)
+
+
+def submit_jobs(client: Client, spec: JobSpec, packed: PackedJobs, options: Options) -> JobArray:
+    """Submit the jobs of a command, and say so if --once has skipped any."""
+
+    def report(skipped_count: int, expired_count: int) -> None:
+        once = spec.options["once"]
+        warn_of_skipped(once, skipped_count, len(packed), "job", options.json, expired_count)
+
+    return client._run(client._submit_packed(spec, packed, on_skip=report))
 
 
 def note_retention(client: Client, jobs: JobArray, options: Options) -> None:

@@ -22,7 +22,7 @@ from ..connection.steps import Steps
 from ..jobs.inputs import origins
 from ..jobs.keeping import keep_together
 from ..jobs.spec import JobSpec
-from ..jobs.submit import PackedJobs, batches_of, submit_many
+from ..jobs.submit import OnSkip, PackedJobs, batches_of, submit_many
 from ..messages.producer import BaseProducer
 from ..types.job_ids import Span, spans_of
 from .earlier import find_earlier
@@ -81,14 +81,14 @@ def identify(
 
 def submit_reusing(
     stored: StoredResults, producer: BaseProducer[Any], spec: JobSpec, packed: PackedJobs, is_single: bool,
-    count: Callable[[int], object],
+    count: Callable[[int], object], on_skip: OnSkip | None = None,
 ) -> Steps[tuple[QueueRef, list[Span], int]]:  # fmt: skip
     """Like `submit_many`, but return existing jobs for the calls that have one. `count` is told how many are done."""
     tally, offsets = Tally(str(spec)), list[Any]()
     spec, ids, doubt = yield from identify(stored, spec, packed, tally)
     if doubt or spec.reuse is None:
         tally.add([doubt] * len(packed))
-        submitted = yield from submit_many(producer, spec, packed, is_single)
+        submitted = yield from submit_many(producer, spec, packed, is_single, on_skip)
     else:
         ref = QueueRef(producer.queue)
         for batch in batches_of(producer, spec, packed):
