@@ -158,8 +158,8 @@ def placeholders_of_lists(words: Sequence[str]) -> list[str]:
     return [*dict.fromkeys(text for word in words for text in re.findall(pattern, word))]
 
 
-def check_columns(words: Sequence[str], names: Collection[str], warn: Warn) -> None:
-    """Raise InvalidArgument if the command uses no column, misspells a column, or would run a cell as code."""
+def check_columns(words: Sequence[str], names: Collection[str], warn: Warn, needs_column: bool = True) -> None:
+    """Raise InvalidArgument if the command misspells a column, would run a cell as code, or lacks a needed column."""
     used, has_script = {}, any(map(WITH_BRACES.search, words))
     spelled = {re.sub(r"\W", "_", name.lower()): name for name in names}
     for text in placeholders_of_lists(words):
@@ -178,7 +178,7 @@ def check_columns(words: Sequence[str], names: Collection[str], warn: Warn) -> N
                 warn(f"{{{name}}} is passed as it is: a cell is always used whole, as in {{{name.rstrip('./')}}}")
             elif similar := get_close_matches(re.sub(r"\W", "_", name.strip().lower()), [*spelled], 1, 0.8):
                 warn(f"{{{name}}} is passed as it is; for the column, write {{{spelled[similar[0]]}}}")
-    if not used:
+    if needs_column and not used:
         raise InvalidArgument("the command uses no column", f"write {{{next(iter(names))}}} where the value belongs")
     _refuse_code(words, used)
 

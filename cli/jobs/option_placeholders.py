@@ -1,0 +1,139 @@
+"""Fills the numbers of an array and the cells of a table into the options --env and --cwd of `job run`.
+
+These options often hold JSON or the templates of other programs. So only known names are replaced, and all other text
+stays as it was typed, including double braces.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from difflib import get_close_matches
+from typing import Any, Final, NamedTuple
+
+from ...common.errors import InvalidArgument
+from .placeholders import OF_FILES, Warn, has_placeholder, placeholders_of_lists
+
+# The first alternative only skips double braces.
+PLACEHOLDER: Final = re.compile(r"\{\{[^{}]*\}\}|(?<!\$)\{([^{}]*)\}")
+
+
+class Variable(NamedTuple):
+    """A value of --env. `is_typed` is false if the value comes from the user's environment."""
+
+    name: str
+    value: str
+    is_typed: bool
+
+
+class OptionTemplates:
+    """The values of --cwd and --env, which may have placeholders."""
+
+    def __init__(self, cwd: str | None, variables: Sequence[Variable], warn: Warn) -> None:
+        self._cwd = cwd
+        self._variables = {variable.name: variable for variable in variables}.values()
+        self._warn = warn
+        self._warnings: set[str] = set()
+        self._used_names: set[str] | None = None
+
+        self._templates = [("--cwd", cwd)] if cwd else []
+        for name, value, is_typed in self._variables:
+            self._templates += [(f"--env {name}", name), (f"--env {name}", value)] if is_typed else []
+
+    def check_names(self, names: Collection[str], line: int = 0) -> bool:
+        """Return whether the options use any of these names, and warn of what looks like another placeholder.
+
+        Raises InvalidArgument if the row in `line` would fill in other placeholders than the rows before it.
+        """
+        used_names = {name for _, template in self._templates for name in _find_names(template) if name in names}
+        if self._used_names is not None and (uneven := used_names ^ self._used_names):
+            raise InvalidArgument(
+                f"line {line}: only some rows have the column {min(uneven)!r}, which --env or --cwd uses",
+                "give every row a value for it",
+            )
+        self._used_names = used_names
+
+        choices = ", ".join(f"{{{name}}}" for name in [*names][:30])
+        for option, template in self._templates:
+            for name in _find_names(template):
+                if name not in names and _is_mistake(name, template, names):
+                    self._warn_once(f"{{{name}}} in {option} is passed as it is; you can use {choices}")
+        return bool(used_names)
+
+    def warn_of_list_placeholders(self) -> None:
+        """Warn of each placeholder for the items of a list, because only the command gets them."""
+        for option, template in self._templates:
+            if template != "{}" and _is_json(template):
+                continue
+            for name in _find_names(template):
+                text = f"{{{name}}}"
+                is_of_list = OF_FILES.fullmatch(text) and (not name.isdecimal() or has_placeholder([template]))
+                if is_of_list or name == "index":
+                    self._warn_once(
+                        f"{text} in {option} is passed as it is: a list fills in only the command, "
+                        "whereas --array and --from fill in --env and --cwd too"
+                    )
+
+    def fill(self, values: Mapping[str, str], line: int = 0) -> tuple[str | None, dict[str, str]]:
+        """Return the directory and the variables of one job. Raises InvalidArgument."""
+        if not self._used_names:
+            return self._cwd, {name: value for name, value, _ in self._variables}
+
+        # Without its first part, the path would mean the current directory or start at the root.
+        if (start := PLACEHOLDER.match(self._cwd or "")) and values.get(start[1]) == "":
+            raise InvalidArgument(
+                f"line {line}: --cwd starts with {start[0]}, which is empty", "write . for the current directory"
+            )
+        variables = dict(
+            (_fill(name, values), _fill(value, values)) if is_typed else (name, value)
+            for name, value, is_typed in self._variables
+        )
+        return self._cwd and _fill(self._cwd, values), variables
+
+    def describe(self, words: list[str], cwd: str | None, variables: Mapping[str, str], as_json: bool) -> Any:
+        """Return a job as --dry-run prints it: the command, and the options in which something was filled in."""
+        from ...client.types.job_details import INDEX_VARIABLE  # Imported late to keep startup fast.
+
+        typed = {name: value for name, value, _ in self._variables}
+        filled = {name: value for name, value in variables.items() if typed.get(name) != value}
+        filled.pop(INDEX_VARIABLE, None)  # Every job of an array has this variable.
+        directory = cwd if cwd != self._cwd else None
+        if as_json:
+            return {name: value for name, value in [("command", words), ("cwd", directory), ("env", filled)] if value}
+
+        prefix = [f"cd {shlex.quote(directory)} &&"] if directory else []
+        prefix += [f"{name}={shlex.quote(value)}" for name, value in filled.items()]
+        return " ".join([*prefix, shlex.join(words)])
+
+    def _warn_once(self, text: str) -> None:
+        if text not in self._warnings:
+            self._warnings.add(text)
+            self._warn(text)
+
+
+def _find_names(template: str) -> Iterator[str]:
+    return (match[1] for match in PLACEHOLDER.finditer(template) if match[1] is not None)
+
+
+def _fill(template: str, values: Mapping[str, str]) -> str:
+    return PLACEHOLDER.sub(lambda match: values.get(match[1], match[0]), template)
+
+
+def _is_mistake(name: str, template: str, names: Collection[str]) -> bool:
+    """Return whether an unknown name in braces was probably meant as a placeholder."""
+    text = f"{{{name}}}"
+    if not name or _is_json(text):
+        return False
+    is_whole_part = name.isidentifier() and text in template.split("/")
+    is_misspelled = get_close_matches(name.lower(), [known.lower() for known in names], 1, 0.8)
+    return bool(name == "index" or is_whole_part or is_misspelled or placeholders_of_lists([text]))
+
+
+def _is_json(text: str) -> bool:
+    try:
+        json.loads(text)
+    except (ValueError, RecursionError):
+        return False
+    return True
