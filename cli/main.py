@@ -294,7 +294,12 @@ def _print_usage_error(error: click.ClickException, arguments: Sequence[str] | N
         message = error.message  # Omit click's own suggestion, because our hint replaces it.
     if context is not None:
         hint = hint or arguments_hint(error, context)
-    _print_last_error(UsageError(message, hint or f"see {path} --help"), arguments)
+    hint = hint or f"see {path} --help"
+    if path == "penstock cluster add":  # `cluster create` and `cluster new` are aliases of this command.
+        from ..protocol.option_hints import NEW_CLUSTER  # Only errors need this table.
+
+        hint = f"{hint}. That adds a node to a running cluster; {NEW_CLUSTER}"
+    _print_last_error(UsageError(message, hint), arguments)
 
 
 def _print_last_error(error: Exception, arguments: Sequence[str] | None) -> None:

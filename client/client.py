@@ -17,7 +17,7 @@ import penstock
 from ..common.errors import PenstockError
 from ..common.units import Duration, Moment
 from ..protocol.job_needs import Room
-from ..protocol.queue_options import pack_options
+from ..protocol.queue_options import BY_USER_NAME, pack_options
 from . import types
 from .base_client import BaseClient
 from .connection import operations
@@ -33,8 +33,9 @@ from .jobs.job import Job
 from .jobs.job_array import JobArray
 from .jobs.outcomes import JobOutcome
 from .jobs.schedules import Schedules
-from .jobs.spec import TaskLike
+from .jobs.spec import JOB_NAMES, TaskLike, refuse_job_options
 from .jobs.submit import Gather
+from .jobs.support import ARRAY, CALL, JOB
 from .messages.base_consumer import TaskNames
 from .messages.batch import BATCH_BYTES, BATCH_MAX
 from .messages.consumer import Consumer, Message
@@ -48,6 +49,7 @@ from .tables.rows import Leased, lease_of
 from .tables.table import Table, create_table
 from .tables.transaction import Transaction
 from .types.checks import refuse_coroutine
+from .types.guesses import check_names, explain_keywords
 from .types.info import PoolInfo
 from .types.job_ids import parse_array_id, parse_id
 from .types.message_options import ArrayOptions, JobOptions
@@ -115,6 +117,7 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
             InvalidArgument: The name or an option is invalid.
             LeaseLost: The hold has ended.
         """
+        check_names(options, BY_USER_NAME, Client.create_queue)
         return self._run(
             operations.create_queue(name, pack_options(options), exist_ok, lease_of(lease), is_explicit=True)
         )
@@ -134,6 +137,7 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
             AlreadyExists: The name is taken, and `exist_ok` is false.
             InvalidArgument: The name or an option is invalid.
         """
+        check_names(options, BY_USER_NAME, Client.create_topic)
         return self._run(operations.create_topic(name, pack_options(options), exist_ok))
 
     def configure(
@@ -155,6 +159,7 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
             NotFound: Nothing has this name.
             InvalidArgument: An option is invalid, or does not apply.
         """
+        check_names(options, BY_USER_NAME, Client.configure)
         return self._run(operations.configure(name, pack_options(options), unset))
 
     def list_queues(self, *, consistency: Consistency = "primary") -> list[QueueInfo]:
@@ -475,6 +480,7 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
 
     # -- messages --------------------------------------------------------------------------------------------------
 
+    @explain_keywords
     def producer(
         self,
         queue: str,
@@ -497,6 +503,7 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
         """
         return self._new_producer(queue, linger=linger, batch_max=batch_max, batch_bytes=batch_bytes)
 
+    @explain_keywords
     def consumer(
         self,
         queue: str | Sequence[str],
@@ -618,6 +625,7 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
             AlreadyExists: The name is taken, and `exist_ok` is false.
             InvalidArgument: The name or an option is invalid.
         """
+        check_names(options, BY_USER_NAME, Client.create_table)
         return self._run(create_table(self._connection, name, pack_options(options), exist_ok, self.TABLE))
 
     def table(self, name: str) -> Table:
@@ -771,6 +779,8 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
             TooLarge: The arguments exceed the broker's `max_value`.
             InvalidArgument: An option is invalid, or a value cannot be sent.
         """
+        if not JOB_NAMES.issuperset(options):
+            refuse_job_options(options, JOB, Client.submit)
         return self._run(self._submit(queue, args, task, options if once is None else {**options, "once": once}))
 
     def submit_many(
@@ -812,6 +822,8 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
             TooLarge: The arguments of a job exceed the broker's `max_value`.
             InvalidArgument: An option is invalid, or a value cannot be sent.
         """
+        if not JOB_NAMES.issuperset(options):
+            refuse_job_options(options, ARRAY, Client.submit_many)
         return self._run(self._submit_many(queue, many_args, task, gather, options))
 
     def submit_command(
@@ -836,6 +848,8 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
             env: Additional environment variables.
             **options: The `JobOptions`, such as `cores` or `time_limit`.
         """
+        if not JOB_NAMES.issuperset(options):
+            refuse_job_options(options, JOB, Client.submit_command)
         return self._run(self._submit_command(queue, command, cwd, env, options))
 
     def submit_commands(
@@ -859,6 +873,8 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
             **options: The `ArrayOptions`. For example, `needs=[{"cores": 4}, {"memory": "8GiB"}]` states what each
                 command needs.
         """
+        if not JOB_NAMES.issuperset(options):
+            refuse_job_options(options, ARRAY, Client.submit_commands)
         return self._run(self._submit_commands(queue, commands, cwd, env, options))
 
     def call(
@@ -891,6 +907,8 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
             JobCancelled: The job was cancelled, or it expired.
             Timeout: The job did not finish in time.
         """
+        if not JOB_NAMES.issuperset(options):
+            refuse_job_options(options, CALL, Client.call)
         return self._run(self._call(queue, args, task, timeout, keep, options))
 
     def job(self, job_id: str) -> Job:
@@ -1055,6 +1073,8 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
             NotFound: The queue does not exist.
             InvalidArgument: The function or an argument cannot be sent.
         """
+        if not JOB_NAMES.issuperset(options):
+            refuse_job_options(options, ARRAY, Client.map)
         return self._mapped(self._run(self._map(function, iterables, queue, pickled, options)), timeout)
 
     def _mapped(self, jobs: JobArray, timeout: Duration | None) -> Iterator[Any]:

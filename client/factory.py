@@ -17,6 +17,7 @@ from ..common.units import Duration, duration_ms
 from ..protocol import wire
 from .connection.async_methods import Opening, like
 from .trace_choice import chosen_tracing
+from .types.guesses import explain_keywords
 
 if TYPE_CHECKING:
     from .connection.base_connection import BaseConnection
@@ -40,6 +41,7 @@ class Redirect:
 redirect: Redirect | None = None  # The fixture `broker` sets this variable.
 
 
+@explain_keywords
 def connect(
     endpoint: str | Sequence[str] | None = None,
     user: str | None = None,
@@ -108,6 +110,7 @@ def connect(
     return Client(connection)
 
 
+@explain_keywords
 @like(connect)
 def connect_async(
     endpoint: str | Sequence[str] | None = None,

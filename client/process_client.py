@@ -21,6 +21,7 @@ from .base_client import BaseClient
 from .client import Client
 from .connection.forks import after_fork_in_child, notice_fork
 from .factory import connect, connect_async
+from .types.guesses import refuse_option
 
 if TYPE_CHECKING:
     import asyncio
@@ -204,7 +205,7 @@ def set_default_client(
     """
     known = signature(connect).parameters
     if unknown := options.keys() - known.keys():
-        raise InvalidArgument(f"there is no option {min(unknown)!r}", f"options are {', '.join(known)}")
+        refuse_option(min(unknown), "set_default_client", known)
     if isinstance(endpoint, BaseClient) and (options or not isinstance(endpoint, Client)):
         raise InvalidArgument("the default client needs the arguments of connect(), or a Client without options")
     restoring = ExitStack()

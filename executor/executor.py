@@ -7,6 +7,7 @@ in the meantime.
 
 from __future__ import annotations
 
+import inspect
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent import futures
@@ -22,15 +23,17 @@ import penstock.executor
 from ..client.connection.steps import Deadline
 from ..client.jobs.functions import FUNCTIONS_QUEUE
 from ..client.jobs.inputs import Handle, contains
-from ..client.jobs.spec import Reuse, spec_for, with_lists
+from ..client.jobs.spec import JOB_NAMES, Reuse, list_job_options, refuse_job_options, spec_for, with_lists
 from ..client.jobs.support import EXECUTOR, LOCAL
 from ..client.reuse.options import NO_REUSE, check_version, keeping, reuse_ms_of
 from ..client.types.checks import several
+from ..client.types.guesses import explain_attributes, explain_keywords, list_options, refuse_option
 from ..client.types.message_options import JobOptions
 from ..common.errors import InvalidArgument, PenstockError, shown
 from ..common.lazy_names import lazy_names
 from ..common.moved import keep_stored_names
 from ..common.units import Duration
+from ..common.warnings import warn_once
 from ..protocol.headers import FUNCTION, PICKLED
 from .cluster_settings import NOT_OF_CLUSTER, START_ONCE, allocator_fields, copies_of_script, warn_of_unused_nodes
 from .local.broker import LocalBroker
@@ -50,6 +53,7 @@ else:  # Programs may import these classes from this module.
 
 T = TypeVar("T")
 
+SEEN_KEYWORDS_MAX = 1_000  # An executor checks at most this many different keywords of calls.
 NOT_HERE = {
     "max_workers": "the ranks of the pools decide how many calls run at once; for fewer, use map(..., buffersize=N), "
     "or limit the queue for all programs: penstock queue configure NAME --max-leased N; "
@@ -59,6 +63,7 @@ NOT_HERE = {
 }
 
 
+@explain_attributes("Executor")
 class Executor(futures.Executor):
     """An executor that runs functions in pools. Use it like `concurrent.futures.ProcessPoolExecutor`.
 
@@ -153,6 +158,7 @@ class Executor(futures.Executor):
         from .submitter import Submitter
 
         _refuse_process_options(endpoint, options := with_lists(options))
+        _check_names(options, "Executor")
         own: dict[str, Any] = {name: value for name, value in options.items() if name not in NOT_HERE}
         if initializer is not None and not callable(initializer):
             raise TypeError("initializer must be a callable")
@@ -177,7 +183,14 @@ class Executor(futures.Executor):
         spec.pack(b"")  # reject invalid options early
         spec = spec._replace(reuse=None if age_ms is None else Reuse(age_ms, False, version))
         self._specs = Specs(spec, own, self._broker, reuse is False, is_isolated)
-        self._submitter = Submitter(endpoint, self._broker, self._specs, calls, patterns)
+        self._seen_keywords: set[str] = set()
+        try:
+            self._submitter = Submitter(endpoint, self._broker, self._specs, calls, patterns)
+        except InvalidArgument as error:
+            if error.message.startswith("endpoint is") and (directory := _read_directory(endpoint)):
+                hint = f'for a directory, write Executor.local({directory!r}); for a broker, give "tcp://HOST:PORT"'
+                raise InvalidArgument(error.message, hint) from None
+            raise
 
     @classmethod
     def local(
@@ -308,6 +321,7 @@ class Executor(futures.Executor):
             hint = f"leave it out, or write Executor({name}=...)"
             hint += '; a queue of PBS goes into options=["-q", "NAME"]' * bool(cluster and name == "queue")
             raise InvalidArgument(f"a {'cluster' if cluster else 'local'} executor has no {name}", hint)
+        _check_names(options, "Executor.cluster" if cluster else "Executor.local")
         is_forced = directory is not None and options.get("reuse") is False
         if directory is not None and (is_forced or "reuse" not in options):
             options["reuse"] = True
@@ -358,6 +372,8 @@ class Executor(futures.Executor):
                 automatically.
             RuntimeError: The executor has been shut down.
         """
+        if kwargs and not self._seen_keywords.issuperset(kwargs):
+            _warn_of_options(fn, kwargs, self._seen_keywords)
         spec, fn = self._specs.resolve(fn)
         return self._submitter.submit(spec, fn, args, kwargs)
 
@@ -380,6 +396,8 @@ class Executor(futures.Executor):
         """
         from .stages import Stage
 
+        if not JOB_NAMES.issuperset(options):
+            refuse_job_options(options, EXECUTOR, Executor.options)
         options = with_lists(options)
         spec_for(LOCAL if self._broker else EXECUTOR, self._specs.plain.queue, FUNCTION, options).pack(b"")
         check_version(version, reuse_ms_of(reuse) is not None or self._specs.plain.reuse is not None)
@@ -396,6 +414,7 @@ class Executor(futures.Executor):
             where += f" in {broker.study.parent}" if broker.study else ""
         return f"<{type(self).__name__} {where}, {'shut down, ' * self._submitter.is_closed}{pending} pending>"
 
+    @explain_keywords
     def map(
         self,
         fn: Callable[..., T],
@@ -432,6 +451,7 @@ class Executor(futures.Executor):
         calls.iterables = iterables
         return self.starmap(fn, calls, timeout, chunksize, buffersize, unordered, reuse, progress)
 
+    @explain_keywords
     def starmap(
         self,
         fn: Callable[..., T],
@@ -551,6 +571,63 @@ def _refuse_process_options(endpoint: object, options: Mapping[str, object]) -> 
         raise InvalidArgument(f"a Penstock executor has no {name}", NOT_HERE[name])
 
 
+def _check_names(options: Iterable[str], call: str) -> None:
+    """Raise InvalidArgument if an option is unknown to `call`, which is "Executor" or one of its class methods."""
+    for name in options:
+        if name not in JOB_NAMES and name not in NOT_HERE and name not in _OF_CONSTRUCTOR:
+            refuse_option(name, call, _list_options(call))
+
+
+def _list_options(call: str) -> list[str]:
+    """Return all options of `call`, which passes those that it does not know on to the constructor."""
+    names = list_job_options(EXECUTOR, Executor.__init__)
+    if call == "Executor":
+        return names
+    names = list_options(Executor.local) + [name for name in names if name not in ("endpoint", "queue")]
+    if call == "Executor.cluster":
+        names = list_options(Executor.cluster) + [name for name in names if name not in NOT_OF_CLUSTER]
+    return [*dict.fromkeys(names)]
+
+
+def _read_directory(endpoint: object) -> str:
+    """Return an invalid endpoint as a path if it may be meant as one, or else ""."""
+    is_path = isinstance(endpoint, os.PathLike) or (isinstance(endpoint, str) and ":" not in endpoint)
+    return str(endpoint) if is_path else ""
+
+
+def _warn_of_options(function: Any, keywords: Iterable[str], seen: set[str]) -> None:
+    """Warn of keywords that the function lacks, if they are options of jobs here or in other tools.
+
+    Only keywords that are not yet in `seen` are checked, so that further calls cost nothing.
+    """
+    if len(seen) >= SEEN_KEYWORDS_MAX:
+        return
+    new_names = [name for name in keywords if name not in seen]
+    seen.update(new_names)
+    try:
+        parameters = inspect.signature(function, follow_wrapped=False).parameters
+    except (TypeError, ValueError):  # Some compiled functions have no signature.
+        return
+    if any(parameter.kind is parameter.VAR_KEYWORD for parameter in parameters.values()):
+        return
+
+    for name in new_names:
+        if name not in parameters:
+            _warn_of_option(name)
+
+
+def _warn_of_option(name: str) -> None:
+    from ..protocol.option_hints import translate_option  # Only mistakes need this table.
+
+    accepted = list_job_options(EXECUTOR, Executor.options)
+    advice = f"pass {name} there" if name in accepted else translate_option(name, "Executor.options", accepted)
+    if advice:
+        warn_once(
+            f"submit passes {name} to the function, which has no such parameter. "
+            f"Options of a call go into executor.options(...).submit(...): {advice}"
+        )
+
+
 def _patterns(files: Iterable[Any]) -> list[str]:
     """Validate the option `files`, and return its patterns as strings."""
     from ..capture.code.surroundings import matching_files
@@ -596,5 +673,7 @@ class _Zip(zip):  # type: ignore[type-arg]
 class _ReadyZip(_Zip):
     """A `zip` of iterables whose items already exist."""
 
+
+_OF_CONSTRUCTOR = frozenset(Executor.__init__.__kwdefaults__ or ())
 
 keep_stored_names(__name__)

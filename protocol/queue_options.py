@@ -22,7 +22,6 @@ from ..common.units import duration_text
 from .access import PUSH
 from .kinds import Bytes, Integer, Kind, Milliseconds, Nullable, OneOf, QueueName, Rate
 from .limits import DELAY_MAX_MS, KEPT_ARGUMENTS_MAX, VALUE_MAX
-from .option_hints import use_instead
 from .refusal_texts import describe_unknown
 
 QUEUE, TOPIC, TABLE = "queue", "topic", "table"
@@ -141,10 +140,9 @@ def pack_options(options: Mapping[str, Any]) -> dict[str, Any]:
 def option_named(name: object) -> Option:
     """Return the option that users know by this name. Raises InvalidArgument."""
     if not isinstance(name, str) or name not in BY_USER_NAME:
-        raise InvalidArgument(
-            f"there is no option {shown(name)}",
-            f"{use_instead(str(name), BY_USER_NAME)}options are {', '.join(BY_USER_NAME)}",
-        )
+        from .option_hints import explain_option  # Only errors need this table.
+
+        raise InvalidArgument(f"there is no option {shown(name)}", explain_option(str(name), "", BY_USER_NAME))
     return BY_USER_NAME[name]
 
 

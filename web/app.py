@@ -106,6 +106,8 @@ async def _unknown(request: Request, error: HTTPException) -> Response:
     cause: object = error.detail
     if isinstance(cause, PenstockError):
         problem = Problem.of(cause)
+    elif error.status_code == 404:
+        problem = Problem.of_status(404, _describe_missing_path(request))
     else:
         problem = Problem.of_status(error.status_code, f"{request.method} {request.url.path}")
     response = _answer(request, problem)
@@ -113,6 +115,15 @@ async def _unknown(request: Request, error: HTTPException) -> Response:
     if error.status_code == 405:  # Starlette's Allow header lists the methods of only one matching route.
         response.headers["Allow"] = ", ".join(method for method in METHODS if _takes(request, method))
     return response
+
+
+def _describe_missing_path(request: Request) -> str:
+    """Return the detail for an unknown path, which says where to find the right one."""
+    root = request.scope.get("root_path", "")
+    detail = f"{request.method} {request.url.path}: {root}/openapi.json describes all paths of the API"
+    if request.method == "POST":
+        detail += f". To run a task and get its result, POST its arguments to {root}/v1/queues/QUEUE/call"
+    return detail
 
 
 def _takes(request: Request, method: str) -> bool:

@@ -13,26 +13,10 @@ from typing import Final
 import click
 
 from ...protocol.kinds import NAME_PATTERN
-from .other_words import usage
+from .other_words import name_command, usage
 
 FREE: Final = ("body", "arguments")  # The names of the arguments that can be any string.
 ALSO: Final = {"arguments": ("args",), "body": ("message",)}
-# Maps our options to the equivalent options of other tools.
-OTHER_OPTIONS: Final = {
-    "--yes": ("-y", "-f", "--force", "--assume-yes"),
-    "--json": ("-o", "--output", "--format"),
-    "--ranks": ("-c", "-w", "--concurrency", "--workers", "--processes"),
-    "--tasks": ("-A", "--app", "--module"),
-    "--listen": ("-p", "--port", "--host", "--bind"),
-    "--endpoint": ("-s", "--server", "--broker", "--url", "--host", "--port", "--address"),
-    "--follow": ("-f", "--tail", "--watch"),
-    "--limit": ("-n", "--count", "--max", "--tail"),
-    "--delay": ("--countdown", "--defer"),
-    "--at": ("--eta", "--begin"),
-    "--time-limit": ("-t", "--time"),
-    "--submitter": ("-u",),
-    "--status": ("-t", "--state", "--states", "--filter"),
-}
 VERBOSE: Final = ("-v", "--verbose")
 
 
@@ -103,17 +87,19 @@ def check_order(command: click.Command, ctx: click.Context) -> None:
 
 def option_hint(error: click.NoSuchOption) -> str:
     """Return a hint that names the option to use instead of an unknown option, or ""."""
+    from ...protocol.option_hints import translate_option  # Only errors need this table.
+
     if error.ctx is None:
         return ""
     known = {name for each in error.ctx.command.params for name in each.opts}
     if error.option_name in VERBOSE:
         return f"--json prints all details, and `{error.ctx.command_path} --help` explains the command"
-    same = [name for name, others in OTHER_OPTIONS.items() if error.option_name in others and name in known]
-    same = ["--listen"] if "--listen" in same else same  # Every command has --endpoint, but a server listens.
-    if not same and not error.possibilities and any(each.name == "arguments" for each in error.ctx.command.params):
+    if advice := translate_option(error.option_name, name_command(error.ctx), known):
+        return f"{advice}; see {error.ctx.command_path} --help"
+    if not error.possibilities and any(each.name == "arguments" for each in error.ctx.command.params):
         example = f'{{"{error.option_name.lstrip("-")}": 3}}'
         return f"give a task's arguments as JSON, such as '{example}', or see {error.ctx.command_path} --help"
-    return f"use {' or '.join(same)} instead: see {error.ctx.command_path} --help" if same else ""
+    return ""
 
 
 def arguments_hint(error: click.ClickException, context: click.Context) -> str:

@@ -1,4 +1,4 @@
-"""Finds options that have taken the next word as their value, although the user meant something else by that word."""
+"""Finds options that are accepted, although the user meant something else by them or by the word that they took."""
 
 from __future__ import annotations
 
@@ -31,6 +31,19 @@ def find_taken_words(ctx: click.Context, words: Sequence[str]) -> Iterator[Taken
             yield TakenWord(words[at], words[at + 1], words[at + 2] if at + 2 < len(words) else "")
             at += 1
         at += 1
+
+
+def list_misread_options(ctx: click.Context) -> Iterator[str]:
+    """Yield a warning for each option of `job run` that is accepted, but means something else in other tools."""
+    values = ctx.params
+    if values["ranks"]:
+        from ...protocol.option_hints import translate_option  # Only mistakes need this table.
+
+        yield f"--ranks makes the job fail, because {translate_option('--ranks', 'job run', ())}"
+    has_typed_timeout = ctx.get_parameter_source("timeout") is click.core.ParameterSource.COMMANDLINE
+    limits_a_wait = values["wait"] and not values["local"]
+    if has_typed_timeout and not limits_a_wait and values["time_limit"] is None:
+        yield "--timeout does not stop a command that runs too long: use --time-limit for that"
 
 
 def refuse_swallowed_dry_run(ctx: click.Context, words: Sequence[str]) -> None:

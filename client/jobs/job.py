@@ -30,6 +30,7 @@ from ..connection.steps import Deadline, Steps, within
 from ..connection.sync_methods import TiedMethods
 from ..large.stubs import saved_whole
 from ..session.request import OneWayRequest, Request
+from ..types.guesses import explain_attributes
 from ..types.info import JobInfo, Reason
 from ..types.job_ids import parse_id
 from . import other_code
@@ -49,6 +50,7 @@ else:
     T = TypeVar("T")
 
 
+@explain_attributes("Job")
 class BaseJob(Handle):
     """The state and request logic that `Job` and `AsyncJob` share."""
 
@@ -197,12 +199,6 @@ class BaseJob(Handle):
     @property
     def _job_args(self) -> dict[str, Any]:
         return {"queue": self.queue, "offset": self.offset}
-
-    if not TYPE_CHECKING:
-
-        def __getattr__(self, name):
-            hint = ": write job.result()" * (name in ("get", "join"))
-            raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}{hint}")
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.id}>"

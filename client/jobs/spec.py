@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache, partial
-from typing import Any, Final, NamedTuple, Protocol, TypeVar, cast
+from typing import Any, Final, NamedTuple, NoReturn, Protocol, TypeVar, cast
 
 from ...common.errors import InvalidArgument, shown
 from ...common.warnings import warn_once
@@ -27,20 +27,21 @@ from ...protocol.headers import (
 from ...protocol.job_needs import NEED_OPTIONS, pack_needs
 from ...protocol.markers import is_task
 from ...protocol.message_options import PROPERTIES
-from ...protocol.option_hints import use_instead
 from ...protocol.values import lost_zones
 from ..types.checks import is_frame, several
+from ..types.guesses import list_options, refuse_option
 from ..types.headers import Header, copy_nested, one_header, with_own
 from ..types.message_options import EACH, pack_batch, parents_of
 from .array_order import warn_of_fortran_order
 from .context import hooks, run_hooks
 from .inputs import Handle, Inputs, Source, contains, with_references
-from .support import ARRAY, CALL, JOB, OUTBOX, SCHEDULE, check_support
+from .support import ARRAY, CALL, GAPS, JOB, OUTBOX, SCHEDULE, check_support
 
 OF_POOL: Final = ("time_limit", *NEED_OPTIONS)  # the options that say what a job needs from its pool
 OF_ARRAYS: Final = ("afters", "needs", "labels")  # options with a value for each job, which the client distributes
 # options that become headers or that the client handles, rather than request arguments
 _OF_CLIENT: Final = frozenset({"key", "headers", *OF_POOL, *OF_ARRAYS, "id", "if_exists", "once", "create"})
+JOB_NAMES: Final = frozenset({*PROPERTIES, *EACH, *_OF_CLIENT})  # the options of jobs, for any destination
 _REFILLABLE: Final = (list, set, Iterator)
 
 Arguments = tuple[Sequence[Any], Any]  # the positional and keyword arguments of a call
@@ -255,6 +256,18 @@ def with_lists(options: Options) -> Options:
     return cast(Options, {**options, **lists})
 
 
+def list_job_options(destination: str, function: Callable[..., Any]) -> list[str]:
+    """Return the options of a function that sends jobs to `destination`, without those that it refuses."""
+    refused = {name for (place, name), (is_refused, _) in GAPS.items() if place == destination and is_refused}
+    return [name for name in list_options(function) if name not in refused]
+
+
+def refuse_job_options(options: Iterable[str], destination: str, function: Callable[..., Any]) -> NoReturn:
+    """Raise InvalidArgument for the first of the `**options` of `function` that is not in JOB_NAMES."""
+    unknown = next(name for name in options if name not in JOB_NAMES)
+    refuse_option(unknown, function.__qualname__, list_job_options(destination, function))
+
+
 def spec_for(
     destination: str, queue: Any, task: Any, options: Mapping[str, Any], reuse_ms: int | None = None
 ) -> JobSpec:
@@ -320,9 +333,9 @@ def job_for(destination: str, queue: Any, args: Any, task: Any, options: Mapping
 def properties_of(options: Mapping[str, Any], count: int) -> dict[str, Any]:
     """Return the arguments of the `append` request for `count` jobs with these options. Raises InvalidArgument."""
     others = {name: value for name, value in options.items() if name not in _OF_CLIENT}
-    if unknown := [name for name in others if name not in PROPERTIES and name not in EACH]:
-        hint = f"{use_instead(unknown[0], PROPERTIES)}options are {', '.join([*PROPERTIES, *OF_POOL])}"
-        raise InvalidArgument(f"there is no option {unknown[0]!r}", hint)
+    for name in others:
+        if name not in JOB_NAMES:
+            refuse_option(name, "", sorted(JOB_NAMES))
     if options.get("id") is not None:
         others["ids"] = [options["id"]]
     properties = pack_batch(others, count) if others else {}

@@ -22,7 +22,8 @@ from ...protocol.job_needs import ROOM, Room
 from ..connection import operations
 from ..connection.base_connection import BaseConnection
 from ..connection.steps import Deadline, Steps, Wait
-from ..types.checks import correct_guesses, several
+from ..types.checks import several
+from ..types.guesses import correct_guesses
 from . import at_exit
 from .ack_batcher import Settlement
 from .ack_sender import AckSender
@@ -43,7 +44,7 @@ ROOM_REVISION = 9  # the first protocol revision that filters jobs by a consumer
 TaskNames: TypeAlias = Sequence[str | None] | Mapping[str, Sequence[str | None] | None] | None
 
 
-@correct_guesses(subscribe="consumer.run(handler)", nak="message.nack()")
+@correct_guesses("Consumer", "subscribe nak poll commit")
 class BaseConsumer(Generic[M, R]):
     """The base class of `Consumer` and `AsyncConsumer`. `MESSAGE` and `RECEIPT` are the classes that it returns."""
 

@@ -16,6 +16,7 @@ from ...protocol import values
 from ..connection.closing import Closing
 from ..connection.sync_methods import SyncMethods
 from ..types.checks import iterable, several
+from ..types.guesses import explain_keywords
 from .ack_sender import checked_ms, checked_outputs, checked_text, nack_args, reject_args, release_args
 from .base_consumer import BaseConsumer
 from .message import BaseMessage
@@ -51,6 +52,7 @@ class Message(BaseMessage):
         """
         return self._consumer.ack_many([self])
 
+    @explain_keywords
     def nack(self, delay: Duration | None = None, error: Any = None) -> AckReceipt:
         """Report that the message has failed and should be retried, and return a receipt.
 
@@ -63,6 +65,7 @@ class Message(BaseMessage):
         """
         return self._consumer.nack_many([self], delay=delay, error=error)
 
+    @explain_keywords
     def reject(self, reason: str | BaseException = "", error: Any = None) -> AckReceipt:
         """Make the message a dead letter at once, because it can never succeed, and return a receipt.
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, overload
 from ...common.errors import InvalidArgument
 from ...protocol import values
 from ...protocol.headers import DUE, FROM_PARENTS, KEY, SCHEDULE, SCHEDULED, ZONE, client_header, of_users
-from ..types.checks import correct_guesses
+from ..types.guesses import correct_guesses
 from ..types.headers import Header
 from .delivery import Delivery, Span
 
@@ -28,7 +28,7 @@ def _import_from_json() -> Callable[[Any, Any], Any]:
     return from_json
 
 
-@correct_guesses(nak="message.nack()")
+@correct_guesses("Message", "value data payload nak redelivered")
 class BaseMessage:
     """The body and properties that all message classes share."""
 

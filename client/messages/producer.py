@@ -27,9 +27,18 @@ from ..connection.steps import Deadline, Steps, Wait
 from ..connection.sync_methods import SyncMethods
 from ..large.stubs import with_stubs
 from ..session.request import Request
-from ..types.checks import as_bytes, correct_guesses, read_bodies
+from ..types.checks import as_bytes, read_bodies
+from ..types.guesses import correct_guesses
 from ..types.headers import Header, Headers, many_headers, one_header, with_own, with_own_each
-from ..types.message_options import BatchOptions, Properties, SendOptions, Shape, pack_batch, pack_properties
+from ..types.message_options import (
+    OF_SEND_ALL,
+    BatchOptions,
+    Properties,
+    SendOptions,
+    Shape,
+    pack_batch,
+    pack_properties,
+)
 from ..types.queues import has_room
 from . import at_exit
 from .batch import BATCH_BYTES, BATCH_MAX, MESSAGE_OVERHEAD, NOT_STORED, Batch, Carrier, TrackedBatch
@@ -100,7 +109,7 @@ class _JsonEncoder:
 _json_encoder = _JsonEncoder()
 
 
-@correct_guesses(publish="producer.send(body) or producer.send_json(value)")
+@correct_guesses("Producer", "publish produce")
 class BaseProducer(Generic[R]):
     """The base class of `Producer` and `AsyncProducer`."""
 
@@ -222,7 +231,7 @@ class BaseProducer(Generic[R]):
             raise InvalidArgument(
                 "id is given for several messages", "pass once= instead, or send each message with its own id"
             )
-        args = pack_batch({name: value for name, value in options.items() if name != "id"}, 1)
+        args = pack_batch({name: value for name, value in options.items() if name != "id"}, 1, OF_SEND_ALL)
         header, order = with_own(one_header(headers, key), args), InOrder(self, once, timeout)
         try:
             for part in parts(map(as_bytes, bodies), min(PART_MAX, self.max_batch)):

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from types import CoroutineType
-from typing import Any, NoReturn, TypeVar
+from typing import Any, TypeVar
 
 from ...common.errors import InvalidArgument, shown
 
 T = TypeVar("T")
-C = TypeVar("C", bound=type)
 
 
 def several(given: Iterable[T], what: str, right: str) -> list[T]:
@@ -56,27 +55,6 @@ def how_many(number: Any, what: str) -> int:
     if type(number) is not int or number < 0:
         raise InvalidArgument(f"{what} is {shown(number)}", "give a non-negative integer")
     return number
-
-
-class Guess:
-    """A method of another library, which is missing here. Unlike `__getattr__`, this slows down no other attribute."""
-
-    def __init__(self, name: str, right: str) -> None:
-        self._name, self._right = name, right
-
-    def __get__(self, instance: object, owner: type) -> NoReturn:
-        raise AttributeError(f"{owner.__name__!r} object has no attribute {self._name!r}: write {self._right}", name="")
-
-
-def correct_guesses(**right_calls: str) -> Callable[[C], C]:
-    """Return a class decorator. Each keyword is a wrong name, and its value is what to write instead."""
-
-    def add_guesses(owner: C) -> C:
-        for name, right in right_calls.items():
-            setattr(owner, name, Guess(name, right))
-        return owner
-
-    return add_guesses
 
 
 def refuse_coroutine(value: object, what: str, hint: str) -> None:

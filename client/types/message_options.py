@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol, TypeAlias, TypedDict
 
 from ...common.errors import InvalidArgument, shown
@@ -13,6 +13,7 @@ from ...common.units import Duration, Moment
 from ...protocol.incarnations import INCARNATIONS
 from ...protocol.message_options import PROPERTIES
 from .checks import several
+from .guesses import refuse_option
 from .job_ids import Parent, parse_array_id
 from .moments import read_due
 
@@ -241,11 +242,15 @@ class Properties(NamedTuple):
 CLOCKS = ("delay_ms", "due_ms")
 # maps each option that takes one value per message to the option for a single message
 EACH = {"ids": "id", "delays": "delay", "dues": "due"}
+# The options that the producer's methods accept, for the errors that list them.
+OF_SEND = ("headers", "key", *PROPERTIES, "once")
+OF_SEND_MANY = ("headers", "key", *(name for name in PROPERTIES if name != "id"), *EACH)
+OF_SEND_ALL = ("headers", "key", *(name for name in PROPERTIES if name != "id"), "once", "timeout")
 
 
 def pack_properties(options: Mapping[str, Any]) -> Properties | None:
     """Pack the options of one message, or return None if all have their defaults. Raises InvalidArgument."""
-    args = _pack(read_due(options), PROPERTIES)
+    args = _pack(read_due(options), OF_SEND)
     id = args.pop("ids", None)
     # Messages that differ only in their delay or due time can share a batch. The exception is messages with parent
     # jobs, whose batch can have only one delay or due time.
@@ -254,7 +259,7 @@ def pack_properties(options: Mapping[str, Any]) -> Properties | None:
     return Properties(Shape(args, clock), time_ms, id) if args or clock or id is not None else None
 
 
-def pack_batch(options: Mapping[str, Any], count: int) -> dict[str, Any]:
+def pack_batch(options: Mapping[str, Any], count: int, accepted: Collection[str] = OF_SEND_MANY) -> dict[str, Any]:
     """Pack the options of a batch of `count` messages into request arguments. Raises InvalidArgument."""
     args: dict[str, Any] = {}
     options = read_due(options)
@@ -268,15 +273,15 @@ def pack_batch(options: Mapping[str, Any], count: int) -> dict[str, Any]:
     if len(times) > 1:
         raise InvalidArgument(f"{times[0]} and {times[1]} are both given", "give one of them")
     shared = {name: value for name, value in options.items() if name not in EACH}
-    return args | _pack(shared, [*(name for name in PROPERTIES if name != "id"), *EACH])
+    return args | _pack(shared, accepted)
 
 
-def _pack(options: Mapping[str, Any], known: Iterable[str]) -> dict[str, Any]:
-    """Pack options into request arguments, omitting default values."""
+def _pack(options: Mapping[str, Any], accepted: Collection[str]) -> dict[str, Any]:
+    """Pack options into request arguments, omitting default values. `accepted` has all options of the user's call."""
     args: dict[str, Any] = {}
     for name, value in options.items():
-        if name not in known:
-            raise InvalidArgument(f"there is no option {name!r}", f"options are {', '.join(known)}")
+        if name not in PROPERTIES or name not in accepted:
+            refuse_option(name, "Producer.send", accepted)
         option = PROPERTIES[name]
         if value is None and not option.of_one.fits(None):
             continue  # None is the same as omitting the option

@@ -9,12 +9,12 @@ import sys
 from collections.abc import Callable, Collection
 from typing import Any, Final, SupportsIndex
 
+from ...client.types.guesses import list_options
 from ...client.types.message_options import pack_properties
 from ...common.errors import InvalidArgument, shown
 from ...protocol.headers import SET_BY_CLIENTS, TASK
 from ...protocol.job_needs import NEED_OPTIONS, pack_needs
 from ...protocol.kinds import Name
-from ...protocol.option_hints import use_instead
 from ...protocol.queue_options import pack_options
 from .parameters import signature_of
 from .wrapper_code import is_generator
@@ -111,9 +111,11 @@ def _refuse_wrong_options(task: Any, job_options: Collection[str]) -> None:
             f"task {task.name!r} has concurrency={task.concurrency} and {other}", "choose one of them"
         )
     if unknown := task.job_options.keys() - job_options:
+        from ...protocol.option_hints import explain_option  # Only errors need this table.
+
         raise InvalidArgument(
             f"task {task.name!r} has unknown options: {', '.join(sorted(unknown))}",
-            f"{use_instead(min(unknown), {*job_options, 'batch'})}the options for jobs are {', '.join(job_options)}",
+            explain_option(min(unknown), "task", list_options(type(task).__init__)),
         )
     for name, value in task.job_options.items():
         try:

@@ -8,9 +8,10 @@ from typing import Any
 import click
 import pytest
 
-from penstock.cli.common.other_words import LONG, SHORT, NoSuchCommand, understood
+from penstock.cli.common.other_words import SHORT, NoSuchCommand, understood
 from penstock.cli.common.placed_arguments import placed
 from penstock.cli.main import cli, run
+from penstock.protocol.option_hints import LONG
 from penstock.protocol.version import VERSION
 
 ROOT = click.Context(cli, info_name="penstock")

@@ -1,0 +1,116 @@
+"""Adds the right name to the errors for unknown options and attributes. The names are in `protocol/option_hints.py`.
+
+That table is imported only when an error happens. Type checkers see nothing of this module's work, so they still report
+every wrong name.
+"""
+
+from __future__ import annotations
+
+import inspect
+import re
+from collections.abc import Callable, Collection, Container, Iterable
+from functools import wraps
+from typing import Any, NoReturn, TypeVar, cast
+
+from ...common.errors import InvalidArgument
+
+C = TypeVar("C", bound=type)
+F = TypeVar("F", bound=Callable[..., Any])
+
+
+def list_options(function: Callable[..., Any]) -> list[str]:
+    """Return the optional parameters of a function, and the keys of the TypedDict that its `**options` unpack."""
+    names: list[str] = []
+    for parameter in inspect.signature(function).parameters.values():
+        if parameter.default is not parameter.empty or parameter.kind is parameter.KEYWORD_ONLY:
+            names.append(parameter.name)
+        elif unpacked := re.fullmatch(r"Unpack\[(\w+)\]", str(parameter.annotation)):
+            names += inspect.unwrap(function).__globals__[unpacked[1]].__annotations__
+    return [*dict.fromkeys(names)]
+
+
+def refuse_option(name: str, call: str, accepted: Collection[str]) -> NoReturn:
+    """Raise InvalidArgument for an unknown option of `call`, with its translation and all `accepted` options."""
+    from ...protocol.option_hints import explain_option
+
+    raise InvalidArgument(f"there is no option {name!r}", explain_option(name, call, accepted))
+
+
+def check_names(options: Iterable[str], known: Container[str], function: Callable[..., Any]) -> None:
+    """Raise InvalidArgument if one of the `**options` of `function` is not `known`."""
+    for name in options:
+        if name not in known:
+            refuse_option(name, function.__qualname__, list_options(function))
+
+
+def explain_keywords(function: F) -> F:
+    """Decorate a function without `**options`, so that Python's TypeError for an unknown keyword gets a hint."""
+
+    @wraps(function)
+    def call(*args: Any, **kwargs: Any) -> Any:
+        try:
+            return function(*args, **kwargs)
+        except TypeError as error:
+            # If the traceback ends here, the arguments did not fit, and the function has not started.
+            if error.__traceback__ is not None and error.__traceback__.tb_next is None:
+                _add_hint(error, function, kwargs)
+            raise
+
+    return cast(F, call)
+
+
+def _add_hint(error: TypeError, function: Callable[..., Any], keywords: Iterable[str]) -> None:
+    from ...protocol.option_hints import explain_option
+
+    parameters = inspect.signature(function).parameters
+    names = {name for name, parameter in parameters.items() if parameter.kind is not parameter.POSITIONAL_ONLY}
+    if unknown := [name for name in keywords if name not in names]:
+        error.args = (f"{error} ({explain_option(unknown[0], function.__qualname__, list_options(function))})",)
+
+
+def suggest_attribute(owner: str, name: str) -> str:
+    """Return the end of the message for a missing attribute, or "". `owner` is a key of the table of attributes."""
+    if name.startswith("_"):  # Pickling, copying and mocks look for such names all the time.
+        return ""
+    from ...protocol.option_hints import translate_attribute
+
+    advice = translate_attribute(owner, name)
+    return f": write {advice}" if advice else ""
+
+
+def explain_attributes(owner: str) -> Callable[[C], C]:
+    """Return a class decorator that adds hints for missing attributes. For classes on hot paths, see `Guess`."""
+
+    def find_missing(instance: object, name: str) -> Any:
+        if not hasattr(type(instance), name) and (hint := suggest_attribute(owner, name)):
+            raise AttributeError(f"{type(instance).__name__!r} object has no attribute {name!r}{hint}", name="")
+        return object.__getattribute__(instance, name)  # This raises the usual error, or that of a failing property.
+
+    def add_hook(cls: C) -> C:
+        cast(Any, cls).__getattr__ = find_missing
+        return cls
+
+    return add_hook
+
+
+class Guess:
+    """An attribute of another library, which is missing here. Unlike `__getattr__`, this slows down no other one."""
+
+    def __init__(self, owner: str, name: str) -> None:
+        self._owner = owner
+        self._name = name
+
+    def __get__(self, instance: object, cls: type) -> NoReturn:
+        hint = suggest_attribute(self._owner, self._name)
+        raise AttributeError(f"{cls.__name__!r} object has no attribute {self._name!r}{hint}", name="")
+
+
+def correct_guesses(owner: str, names: str) -> Callable[[C], C]:
+    """Return a class decorator that adds a `Guess` for each of the `names`, which are separated by spaces."""
+
+    def add_guesses(cls: C) -> C:
+        for name in names.split():
+            setattr(cls, name, Guess(owner, name))
+        return cls
+
+    return add_guesses
