@@ -49,9 +49,11 @@ def test_only_the_large_messages_are_refused(client, notes):
 
 
 def test_each_neighbour_keeps_its_delay(client, notes):
-    with pytest.raises(TooLarge), client.producer(notes, linger="1h") as producer:
-        for number, delay in ((3, "1h"), (4, "1ms"), (5, "1h")):
-            producer.send(make_body(number), delay=delay)
+    producer = client.producer(notes, linger="1h")
+    for number, delay in ((3, "1h"), (4, "1ms"), (5, "1h")):
+        producer.send(make_body(number), delay=delay)
+    with pytest.raises(TooLarge):
+        producer.close()
 
     assert int(client.consumer(notes).receive(timeout=60).body) == 4
     assert client.describe(notes).delayed == 1

@@ -21,7 +21,10 @@ INTRODUCED = {
         ("bad", "reject_error"): "reject",
     },
     (0, 9, 0): {("marker", "transaction"): "none", ("marker", "submit"): "none", ("put_off", True): False},
-    (0, 10, 0): {("deploy", change): "none" for change in ("added", "renamed", "removed", "broken")},
+    (0, 10, 0): {
+        **{("deploy", change): "none" for change in ("added", "renamed", "removed", "broken")},
+        **{("notes", client): "none" for client in ("own_client", "service_client")},
+    },
 }
 
 

@@ -38,3 +38,6 @@ ONCE = PlantedBug("a batch is doubled", 0, "", {SEND_MANY: send_twice})
 FINISHES = PlantedBug("an ack postpones", 0, "", {ACK: lambda _, message: message.nack(delay="1h")})
 PROMPT = PlantedBug("an ack polls for its sends", 0, "", {SEND_MANY: remember_receipt, ACK: poll_for_receipt})
 DELAYED = PlantedBug("a delay is ignored", 0, "", {"penstock.client.messages.handlers:_find_delay_ms": lambda *_: None})
+NEIGHBOURS = PlantedBug(
+    "a limit is not recognized", 0, "", {"penstock.client.messages.large_messages:parse_body_limit": lambda *_: None}
+)

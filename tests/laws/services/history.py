@@ -24,6 +24,9 @@ class History:
     runs: Counter[int] = field(default_factory=Counter)  # How often the handler was called with each input.
     put_off: dict[int, float] = field(default_factory=dict)  # When the handler raised `RetryLater` for an input.
     early: set[int] = field(default_factory=set)  # The inputs that came back before their delay had passed.
+    large_notes: set[int] = field(default_factory=set)
+    note_outcomes: dict[int, int | Exception] = field(default_factory=dict)  # What the receipt of each note gave.
+    stored_notes: list[int] = field(default_factory=list)
     dead: set[int] = field(default_factory=set)
     crashed_on: set[int] = field(default_factory=set)  # The inputs whose handler has raised for a missing queue.
     left: int = 0  # The number of inputs that are not settled in the end.

@@ -3,6 +3,8 @@
 from collections import Counter
 from collections.abc import Iterator
 
+from penstock import TooLarge
+
 from .history import History
 from .plan import INPUTS, KEYS
 
@@ -74,7 +76,23 @@ def delayed(history: History) -> Iterator[str]:
         yield f"the inputs {sorted(history.early)} came back early"
 
 
-LAWS = (forwarded, innocent, order, once, finishes, prompt, delayed)
+def neighbours(history: History) -> Iterator[str]:
+    """Small notes are stored once and in order. A large one takes them with it only if a later note is stored."""
+    stored = history.stored_notes
+    if stored != sorted(set(stored) - history.large_notes):
+        yield f"the queue has the notes {stored}"
+
+    for number, outcome in history.note_outcomes.items():
+        if isinstance(outcome, int):
+            if stored[outcome : outcome + 1] != [number]:
+                yield f"note {number} is not at the offset {outcome} of its receipt"
+        elif isinstance(outcome, TooLarge) and number not in history.large_notes:
+            is_overtaken = number not in stored and number < max(stored, default=0)
+            if not (is_overtaken and "a later message" in str(outcome)):
+                yield f"the small note {number} was refused: {outcome}"
+
+
+LAWS = (forwarded, innocent, order, once, finishes, prompt, delayed, neighbours)
 
 
 def judge(history: History) -> dict[str, list[str]]:

@@ -5,6 +5,7 @@ from types import SimpleNamespace
 
 INPUTS, KEYS, BAD = 24, 3, frozenset({7, 16})
 PUT_OFF, DELAY_S = frozenset({2, 11, 12}), 0.5
+NOTES, LARGE_NOTES_MAX, NOTE_SIZE_MAX = 12, 4, 50
 FAULTS = ("kill_worker", "kill_primary", "lose_reply")
 CONCURRENT = ("gather", "workers", "run_workers")  # These handlers share one consumer and its producers.
 SINGLE_SENDS = ("send", "json", "id", "once", "two_outputs", "new_producer")
@@ -32,6 +33,8 @@ CHOICES = {
     # With a marker, each output is a batch of its own, except for the last one, which is sent in this way.
     "marker": ("none", "transaction", "submit"),
     "put_off": (False, False, True),  # Whether a handler of `run` raises `RetryLater` for the first run of some inputs.
+    # Which client first sends notes, some of which are too large. The service's client has a consumer.
+    "notes": ("none", "none", "own_client", "service_client"),
 }
 
 

@@ -19,7 +19,7 @@ from penstock.testing.simulation.world import World
 
 from .history import History
 from .laws import SLACK_S, judge
-from .plan import CHOICES, FAULTS, INPUTS, KEYS, Plan
+from .plan import CHOICES, FAULTS, INPUTS, KEYS, NOTE_SIZE_MAX, NOTES, Plan
 from .service import MAX_MESSAGE, BadInput, serve
 from .styles import STYLES, stop_profiling
 
@@ -104,6 +104,8 @@ def fill(plan: Plan) -> None:
             client.create_group("in", "service")
         else:
             client.create_queue("in", max_leased=plan.max_leased, **options)
+        if plan.notes != "none":
+            client.create_queue("notes", max_message=NOTE_SIZE_MAX)
         if plan.event != "output_late":
             create_outputs(client, plan)
         for number in range(INPUTS):
@@ -149,5 +151,7 @@ def read(history: History) -> None:
                 time.sleep(0.2)
             elif not history.left:
                 break
+        if plan.notes != "none":
+            history.stored_notes = [int(note.body) for note in client.peek("notes", 2 * NOTES)]
         dead_queues = [queue.name for queue in client.list_queues() if queue.name.endswith(".dead")]
         history.dead = {int(letter.body) for name in dead_queues for letter in client.peek(name, 1000)}

@@ -7,6 +7,7 @@ from contextlib import suppress
 import penstock
 
 from .history import History, Send
+from .notes import send_notes
 from .plan import CONCURRENT, DELAY_S, PUT_OFF, SINGLE_SENDS
 from .styles import STYLES, WORKERS
 
@@ -17,12 +18,17 @@ async def serve(history: History) -> None:
     """Run the service once, until it ends or raises."""
     plan, style = history.plan, STYLES[history.plan.style]
     group = "service" if plan.source == "topic" else ""
+    if plan.notes == "own_client":
+        async with style.connect() as client:
+            await send_notes(history, client)
     async with (
         style.connect() as client,
         style.using(client.consumer("in", group=group, prefetch=plan.prefetch, lease=plan.lease)) as consumer,
         style.using(client.producer("out", linger=plan.linger, batch_max=plan.batch_max)) as first,
         style.using(client.producer("out2", linger=plan.linger, batch_max=plan.batch_max)) as second,
     ):
+        if plan.notes == "service_client":
+            await send_notes(history, client)
         service = Service(history, client, consumer, dict(zip(plan.output_queues, (first, second), strict=False)))
         if plan.event == "stop" and not history.restarts:
             style.call_later(plan.moment / 200, service.stop)

@@ -17,7 +17,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 @pytest.mark.parametrize("law", [law.__name__ for law in LAWS])
 def test_a_law_fails_on_a_planted_bug(law):
-    plan = draw(0, "manual", send="send_many", **{"receive": "run", "put_off": True} if law == "delayed" else {})
+    parts = {"delayed": {"receive": "run", "put_off": True}, "neighbours": {"notes": "own_client", "linger": 0.01}}
+    plan = draw(0, "manual", send="send_many", **parts.get(law, {}))
     assert [*play(plan, f"laws.services.bugs:{law.upper()}")] == [law]
     assert play(plan) == {}
 

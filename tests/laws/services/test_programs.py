@@ -21,6 +21,7 @@ DELICATE = [
     {"send": "send_many", "limit": "max_messages"},
     {"send": "outputs", "limit": "max_messages"},
     {"send": "with_producer", "bad": "too_large"},
+    {"notes": "own_client", "batch_max": 3},
 ]
 
 
@@ -36,20 +37,20 @@ def test_a_generated_service_obeys_the_laws(seed):
 
 @pytest.mark.parametrize("seed", ONCE_FAILED)
 def test_a_service_that_once_failed_obeys_the_laws(seed):
-    check(draw(seed, marker="none", put_off=False))
+    check(draw(seed, marker="none", put_off=False, notes="none"))
 
 
 def test_a_transaction_that_meets_a_full_queue_leaves_no_gap():
-    check(draw(9200014))
+    check(draw(9200014, notes="none"))
 
 
 @pytest.mark.parametrize("marker", ["submit", "transaction"])
 def test_nothing_overtakes_the_batches_that_wait_when_a_session_expires(marker):
-    check(draw(65926948, marker=marker))
+    check(draw(65926948, marker=marker, notes="none"))
 
 
 def test_gathered_tasks_that_have_slept_keep_their_sends_together():
-    check(draw(65928073))
+    check(draw(65928073, notes="none"))
 
 
 @pytest.mark.parametrize("style", CHOICES["style"])
