@@ -10,7 +10,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
-from .process import Process, current_process, current_thread
+from .process import Process, current_thread
 
 
 class Selector(selectors.SelectSelector):
@@ -34,8 +34,8 @@ class Selector(selectors.SelectSelector):
 
 
 class EventLoop(asyncio.SelectorEventLoop):
-    def __init__(self) -> None:
-        self._selector = Selector(current_process())
+    def __init__(self, process: Process) -> None:
+        self._selector = Selector(process)
         super().__init__(self._selector)
 
     def call_later(self, delay: float, callback: Callable[..., object], *args: Any, context: Any = None) -> TimerHandle:  # type: ignore[override]

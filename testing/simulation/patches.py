@@ -51,7 +51,12 @@ def _inside(simulated: Callable[..., Any], real: Callable[..., Any]) -> Callable
 
 
 def _sleep(world: World, seconds: float) -> None:
-    current_process().sleep(seconds)
+    current_process("sleeps", 'call time.sleep only in a function, or under if __name__ == "__main__"').sleep(seconds)
+
+
+def _create_event_loop(world: World) -> EventLoop:
+    hint = 'call asyncio.run only in a function, or under if __name__ == "__main__"'
+    return EventLoop(current_process("starts an event loop", hint))
 
 
 def _start(world: World, thread: threading.Thread) -> None:
@@ -128,8 +133,8 @@ def simulated(world: World) -> Iterator[None]:
         (builtins, "print", _inside(_print, real_print)),
         (connection, "Connection", SimulatedConnection),
         (async_connection, "AsyncConnection", SimulatedAsyncConnection),
-        (asyncio.events, "new_event_loop", _inside(lambda w: EventLoop(), asyncio.new_event_loop)),
-        (asyncio, "new_event_loop", _inside(lambda w: EventLoop(), asyncio.new_event_loop)),
+        (asyncio.events, "new_event_loop", _inside(_create_event_loop, asyncio.new_event_loop)),
+        (asyncio, "new_event_loop", _inside(_create_event_loop, asyncio.new_event_loop)),
         (keys, "resolve", _endpoints),
         (factory, "_default_name", lambda: current_process().name),
         (at_exit, "unfinished", set()),  # Keep simulated producers out of the set that the real exit handler flushes.

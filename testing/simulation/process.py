@@ -102,12 +102,10 @@ class Here(local):
 here = Here()
 
 
-def current_process() -> Process:
-    """Return the simulated process of this thread. Raises NotSimulated outside of a process."""
+def current_process(action: str = "connects", hint: str = "connect in the function that uses the client") -> Process:
+    """Return the simulated process of this thread. Outside of one, raise NotSimulated about the caller's `action`."""
     if here.process is None:
-        raise NotSimulated(
-            "a module connects while it is imported", "in a simulation, connect in the function that uses the client"
-        )
+        raise NotSimulated(f"a module {action} while it is imported", f"in a simulation, {hint}")
     return here.process
 
 

@@ -206,6 +206,8 @@ def night():
         ("", "has nothing to simulate"),
         ("import nix", "shop.py cannot be imported: ModuleNotFoundError"),
         ("client = penstock.connect()", "connects while it is imported"),
+        ("import time\ntime.sleep(0.1)", "a module sleeps while it is imported .*time.sleep only in a function"),
+        ("import asyncio\nasyncio.new_event_loop()", "a module starts an event loop while it is imported"),
         (
             "import asyncio\n@process\ndef f():\n"
             "    with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as other:\n"
