@@ -49,10 +49,11 @@ def ask(client: penstock.Client, name: str, **arguments: Any) -> Any:
 
 
 class Shell:
-    """A customer's shell session. It is stateless, so the cart is still there when the shell is restarted."""
+    """A customer's shell session. The shop keeps the cart, so it is still there when the shell is restarted."""
 
     def __init__(self, client: penstock.Client) -> None:
         self.client = client
+        self.is_contact_confirmed = False  # A confirmation lasts for one order.
 
     def run(self) -> None:
         """Read and run commands until the customer types `exit`."""
@@ -61,9 +62,8 @@ class Shell:
             click.echo("Welcome! Who are you, and where do you live?")
             self.contact({})
         else:
-            click.echo(f"Welcome back, {known['first_name']}! We deliver to:\n  {contact_text(known)}")
-            if not click.confirm("Is that right?", default=True):
-                self.contact(known)
+            click.echo(f"Welcome back, {known['first_name']}! ", nl=False)
+            self.confirm_contact(known)
         self.menu()
         if cart := ask(self.client, "cart"):
             click.echo(cart_text(cart))
@@ -106,6 +106,13 @@ class Shell:
             case _:
                 click.echo(f"This is no command, but these are:\n{HELP}")
 
+    def confirm_contact(self, known: dict[str, str]) -> None:
+        """Show the contact details, and let the customer confirm or correct them."""
+        click.echo(f"We deliver to:\n  {contact_text(known)}")
+        if not click.confirm("Is that right?", default=True):
+            self.contact(known)
+        self.is_contact_confirmed = True
+
     def contact(self, known: dict[str, str]) -> None:
         """Prompt for each contact field until it is valid, and register the details with the shop.
 
@@ -119,6 +126,7 @@ class Shell:
                 given[field] = self.field(field, given)
             try:
                 click.echo(f"We deliver to {contact_text(ask(self.client, 'register', contact=given))}")
+                self.is_contact_confirmed = True
                 return
             except Refused as refusal:
                 click.secho(f"Sorry: {in_short(refusal)}.", fg="yellow")
@@ -158,6 +166,9 @@ class Shell:
     def order(self) -> None:
         """Show the order, and place it if the customer confirms."""
         ask(self.client, "review")  # Fail early, before the customer has to choose a delivery method.
+        if not self.is_contact_confirmed:
+            self.confirm_contact(ask(self.client, "contact"))
+
         prices = ", ".join(f"{name} {money(price).strip()}" for name, price in DELIVERY.items())
         delivery = click.prompt(f"Delivery ({prices})", type=DELIVERIES, default="standard", show_choices=False)
         tip = click.prompt("Tip", default="0", value_proc=cents)
@@ -165,6 +176,7 @@ class Shell:
         click.echo(order_text(order))
         if click.confirm("Do you want to buy this?", default=True):
             bought = {name: order[name] for name in ("number", "delivery", "tip", "total")}
+            self.is_contact_confirmed = False
             left_s = ask(self.client, "place_order", **bought)["cancel_s"]
             click.secho(
                 f"Thank you! The kitchen begins in {left_s} s. Until then: cancel {order['number']}", fg="green"

@@ -150,6 +150,19 @@ def test_an_order_can_be_cancelled_until_it_is_cooked_and_says_how_long(local: L
     assert f"Order {number}, cancelled" in type_as(local, "dan", "y", f"cancel {number}", "exit")
 
 
+def test_the_contact_details_are_confirmed_before_each_later_order(local: Local) -> None:
+    buying = ["pickup", "0", "y"]
+    moving = ["n", "", "", "", "2 Low Road", "", ""]
+    lines = ["y", "1 funghi", "order", *buying, "1 funghi", "order", "y", *buying, "1 funghi", "order", *moving]
+    seen = type_as(local, "dan", *lines, *buying, "exit")
+
+    before_orders = seen.split("Thank you!")[:-1]
+    assert [text.count("Is that right?") for text in before_orders] == [1, 1, 1]
+    assert "2 Low Road, " in before_orders[2]
+    cancelling = [f"cancel {number}" for number in re.findall(r"Until then: cancel (\d+)", seen)]
+    assert type_as(local, "dan", "y", *cancelling, "exit").count(", cancelled") == 3
+
+
 def test_two_want_the_last_one_and_one_reads_sold_out(local: Local, customers: dict[str, Customer]) -> None:
     bob, cleo = customers["bob"], customers["cleo"]
     local.admin.table(shop.STOCK).put("tiramisu", 1)
