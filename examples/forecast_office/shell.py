@@ -20,6 +20,7 @@ from penstock.protocol.users.passwords import LENGTH_MIN, check_password
 from . import people
 from .masterdata import Status
 from .names import ADMINISTRATION, DIRECTORY, JOBS, MASTERDATA, QUEUEING, RESULTS
+from .waiting import wait_for_forecast
 
 STATUSES: tuple[str, ...] = get_args(Status)
 OTHER_NAMES = {"?": "help", "quit": "exit"}
@@ -164,14 +165,15 @@ class Shell(Cmd):
         """Wait until the MPI ranks have finished a job."""
         id = job["id"]
         slow = f"Job {id} takes a while. Ctrl-C stops waiting; `get_results {id}` shows it later."
-        with patience(slow), self.jobs.watch(key=id) as changes:
-            while (result := self.results.get(id)) is None:
-                row = self.jobs.get(id)
-                if row is None or row.value["status"] == "cancelled":
-                    return f"Job {id} was {'deleted' if row is None else 'cancelled'}."
-                changes.receive()
+        with patience(slow):
+            forecasts = wait_for_forecast(self.client, id)
+
         row = self.jobs.get(id)
-        return f"Job {id} was deleted." if row is None else f"{job_text(id, row.value)}\n{result_text(result.value)}"
+        if row is None:
+            return f"Job {id} was deleted."
+        if forecasts is None:
+            return f"Job {id} was cancelled."
+        return f"{job_text(id, row.value)}\n{result_text(forecasts)}"
 
     def do_get_jobs(self, queue: str = "") -> None:
         """get_jobs [QUEUE]: all jobs, the oldest first"""

@@ -376,6 +376,28 @@ def test_jobs_wait_in_queues_and_are_forecast_over_http(callers: dict[str, Calle
     assert callers["olga"]("GET /jobs", code=403)["message"] == "olga may not do this"
 
 
+def test_a_whole_queue_is_forecast_over_http(office: Office, callers: dict[str, Caller], say: Say, queue: str) -> None:
+    ana = callers["ana"]
+    request = f"POST /queues/{queue}/pull_all"
+    first, cancelled, last = (add(say, queue, assets) for assets in ("3,4", "5", "6"))
+    ana(f"PUT /jobs/{cancelled}", {"status": "cancelled"})
+    callers["olga"](request, code=403)
+
+    jobs = ana(request)["jobs"]
+    assert [(job["id"], job["status"]) for job in jobs] == [(first, "done"), (last, "done")]
+    assert [set(job["results"]) for job in jobs] == [{"3", "4"}, {"6"}]
+    assert ana(request)["jobs"] == []
+    ana("POST /queues/999/pull_all", code=404)
+
+    slow = add(say, queue)
+    office.admin.pause(FORECASTS)
+    try:
+        jobs = ana(f"{request}?wait=0.1")["jobs"]
+    finally:
+        office.admin.resume(FORECASTS)
+    assert [(job["id"], job["status"], job["results"]) for job in jobs] == [(slow, "in progress", None)]
+
+
 @pytest.mark.long
 def test_the_printed_command_works_with_awkward_paths_and_the_variables_of_another_daemon(tmp_path: Path) -> None:
     with free_port() as port, running_up("forecast_office", tmp_path, "--port", port) as up:

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import time
 from datetime import date
 from typing import Annotated, Any, Literal
 
-from fastapi import FastAPI
+from fastapi import FastAPI, Query
 from pydantic import BaseModel, Field
 from shared.errors import Refused, in_words
 from shared.requests import ask
@@ -18,6 +19,7 @@ from . import people
 from .masterdata import Assets, Status
 from .names import ADMINISTRATION, DIRECTORY, JOBS, MASTERDATA, QUEUEING, RESULTS
 from .people import Role
+from .waiting import wait_for_forecast
 
 Service = Literal["masterdata", "queueing", "administration"]
 QUEUES: dict[Service, str] = {"masterdata": MASTERDATA, "queueing": QUEUEING, "administration": ADMINISTRATION}
@@ -171,6 +173,15 @@ def known_job(client: penstock.Client, id: str) -> dict[str, Any]:
     return job_of(row)
 
 
+def wait_for_job(client: penstock.Client, id: str, deadline: float) -> dict[str, Any]:
+    """Return a pulled job with its `results`, once it has ended or the deadline has passed."""
+    forecasts = wait_for_forecast(client, id, deadline)
+    row = client.table(JOBS).get(id)
+    if row is None:
+        return {"id": id, "status": "deleted", "results": None}
+    return job_of(row) | {"results": forecasts}
+
+
 def add_queues(app: FastAPI) -> None:
     @app.post("/queues/{queue}/push", tags=["Queue"], status_code=201)
     def push(queue: int, new: NewJob, client: Caller) -> Success:
@@ -182,6 +193,19 @@ def add_queues(app: FastAPI) -> None:
     def pull(queue: int, client: Caller) -> Success:
         """Remove the oldest job from a queue and start its forecast. `job` is null if the queue is empty."""
         return {"status": "success", "job": ask(client, QUEUEING, "pull_job", queue=queue)}
+
+    @app.post("/queues/{queue}/pull_all", tags=["Queue"])
+    def pull_all(queue: int, client: Caller, wait: Annotated[float, Query(ge=0, le=3600)] = 60) -> Success:
+        """Pull jobs until the queue is empty, and return them with their forecasts.
+
+        A job's `results` are null if it is cancelled or deleted meanwhile, or is not finished after `wait` seconds.
+        """
+        ids = []
+        while (job := ask(client, QUEUEING, "pull_job", queue=queue)) is not None:
+            ids.append(job["id"])
+
+        deadline = time.monotonic() + wait
+        return {"status": "success", "jobs": [wait_for_job(client, id, deadline) for id in ids]}
 
     @app.get("/queues", tags=["QManager"])
     def get_queues(client: Caller) -> Success:
