@@ -1,5 +1,9 @@
 """The service in front of a broker with users."""
 
+import os
+import shlex
+import subprocess
+import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -84,6 +88,23 @@ def test_what_is_pushed_is_pulled_once_in_order(local: Local, callers: dict[str,
     assert callers["ada"]("GET", f"/{kind}/risk")[kind[:-1]] == message
     assert max("GET", f"/{kind}/risk") == {"status": "success", kind[:-1]: None}
     assert contents(local, kind) == ([], [])
+
+
+def test_the_readme_adds_a_user(local: Local, tmp_path: Path) -> None:
+    section = Path(__file__).with_name("README.md").read_text().partition("## Adding a user")[2].partition("\n## ")[0]
+    commands = "\n".join(line for line in section.splitlines() if line.startswith("    "))
+    script = commands.replace("../.venv/bin/penstock", f"{shlex.quote(sys.executable)} -P -m penstock.cli")
+    with another_daemon(tmp_path) as variables:
+        environment = os.environ | variables | {"ADA": f"ada:{local.token('ada')}"}
+        output = subprocess.check_output(["sh", "-ec", f'{script}\necho "$EVE"'], env=environment, text=True)
+
+    web = TestClient(job_results(local.address, Settings(port=1, limit=LIMIT), tell))
+    ada = Caller(web, "ada", local.token("ada"))
+    eve = Caller(web, *output.splitlines()[-1].split(":", 1))
+    ada("POST", "/jobs", {"queue": "new"}, 201)
+    eve("PUT", "/jobs/new", JOB | {"username": "eve"})
+    assert eve("GET", "/jobs/new")["job"]["username"] == "eve"
+    ada("DELETE", "/jobs/new")
 
 
 def test_the_list_has_all_jobs_in_their_order(callers: dict[str, Caller], kind: str) -> None:
