@@ -140,10 +140,13 @@ class ConcurrentJobs(DispatchStrategy):
         """
         running, scheduler = death.running, self._jobs.scheduler
         if stuck := self._stuck.pop(death.rank, None):
-            for job, fault in stuck:
+            for job, timeout in stuck:
+                (fault,) = self._jobs.in_flight.take_failures(job.batch, job.place, 1) or [timeout]
                 self._ends.report_concurrent([job], [None], [fault._replace(place=0)])
             chunks = [*scheduler.chunks_of(death.rank)]
         since_s = 0.0 if running is None else running.started_ns / 1e9
+        if has_failed_jobs := self._settle_failed(chunks, since_s):
+            chunks = [*scheduler.chunks_of(death.rank)]
         calls = (call for chunk in chunks for call in self._calls(chunk, since_s))
         self._jobs.spans.broken_off(calls, death.error)
         left = [(chunk, span) for chunk in chunks for span in self._jobs.find_left(chunk)]
@@ -156,11 +159,30 @@ class ConcurrentJobs(DispatchStrategy):
         process, accused = self._accused.pop(death.rank, (None, left))
         if not has_crashed:
             end = end._replace(how=How.STOPPED)
-        elif end.size == 1 and (process != running or accused == left):
+        elif end.size == 1 and not has_failed_jobs and (process != running or accused == left):
             record = partial(self._jobs.record_aborted, next(self._calls(chunk, since_s)))
             end = end._replace(how=How.CRASHED, faults=[Fault(place, death.error)], record=record)
         self._ends.report(end)
         return has_crashed
+
+    def _settle_failed(self, chunks: Sequence[Assignment], process_s: float) -> bool:
+        """Settle the jobs whose tasks had raised before their process died, and return whether there were any."""
+        in_flight = self._jobs.in_flight
+        failed = [
+            (chunk, fault)
+            for chunk in chunks
+            for fault in in_flight.take_failures(chunk.batch, chunk.first, chunk.size)
+        ]
+        for chunk, fault in failed:
+            call = Call(chunk.ranks, chunk.batch, fault.place, 1, self._began_s(chunk, process_s))
+            self._jobs.spans.broken_off([call], fault.error)
+            self._jobs.record_aborted(call)
+
+            concurrency = self._jobs.scheduler.concurrency[in_flight.group(chunk.batch).task]
+            seconds = (self._jobs.clock.now_s() - call.since_s) / concurrency
+            job = EndedJob(chunk.chunk, chunk.batch, fault.place, seconds, 0.0)
+            self._ends.report_concurrent([job], [None], [fault._replace(place=0)])
+        return bool(failed)
 
     def take_back(self) -> None:
         """Do nothing, because concurrent jobs start immediately and are never queued on a rank."""

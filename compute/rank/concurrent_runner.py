@@ -245,6 +245,7 @@ class ConcurrentRunner:
     async def _await(self, job: _Job) -> bytes | Fault:
         key, stack = (job.frame.batch, job.place), ""
         running = Running(self._calling.origin, (job.metadata,), job.reporter, job.place, task=job.task.name)
+        running.task = job.task
         coroutine, work, is_late = _this_task(), AttemptWork(), False
         self._coroutines[key] = coroutine, running
 
@@ -257,14 +258,11 @@ class ConcurrentRunner:
             with running:
                 outcome: bytes | Fault = await self._calling.acall(job.task, job.body, job.metadata.headers)
         except Killed as error:
-            if not is_late:
+            if not is_late or running.failure is not None:
                 raise
             return _over_time(job, _stack_at(error.__context__ or error))
         except BaseException as error:  # This includes SystemExit, which fails the job instead of exiting the process.
-            cancelled = isinstance(error, asyncio.CancelledError | JobCancelled) and self._caller.cancelled(*key)
-            failed = None if cancelled or is_late else job.metadata  # The supervisor logs timeouts.
-            fault = self._caller.fault(job.place, error, job.task, failed)
-            outcome = job_cancelled(job.place, job.frame.rank) if cancelled else fault
+            outcome = self._judge_error(job, running, error, is_late)
             stack = _stack_at(error.__cause__ or error)
         finally:
             self._coroutines.pop(key, None)
@@ -273,7 +271,20 @@ class ConcurrentRunner:
         garbage.clear_frames()
         if is_late or (coroutine.cancelling() and self._caller.cancelled(*key)):
             await self._stop_work(job, work)
-        return _over_time(job, stack) if is_late else outcome
+        return _over_time(job, stack) if is_late and running.failure is None else outcome
+
+    def _judge_error(self, job: _Job, running: Running, error: BaseException, is_late: bool) -> Fault:
+        """Return the failure of a coroutine that has raised `error`. `is_late` is true after its time limit."""
+        has_failed = running.failure is not None
+        is_stopped = has_failed or isinstance(error, asyncio.CancelledError | JobCancelled)
+        is_cancelled = is_stopped and self._caller.cancelled(job.frame.batch, job.place)
+        is_cut_off = is_late and not (has_failed and isinstance(error, Exception))
+
+        logged_job = None if is_cancelled or is_cut_off else job.metadata  # The supervisor logs timeouts.
+        fault = self._caller.fault(job.place, error, job.task, logged_job)
+        if is_cancelled:
+            return job_cancelled(job.place, job.frame.rank)
+        return (running.failure or fault) if is_cut_off else fault
 
     async def _stop_work(self, job: _Job, work: AttemptWork) -> None:
         """Stop what a cancelled coroutine has started, so that it does not run beside the job's next attempt."""
@@ -386,7 +397,10 @@ def _runs_of(ended: list[_Ended]) -> BatchRuns:
 
 def _cancel(coroutine: asyncio.Task[None], running: Running) -> bool:
     """Cancel a job's coroutine and return True, unless it is already cleaning up."""
-    return not running.is_killed and claim_cancellation(running) and coroutine.cancel()
+    if running.is_killed or not claim_cancellation(running):
+        return False
+    running.is_stopping = True
+    return coroutine.cancel()
 
 
 def _stack_at(error: BaseException) -> str:

@@ -76,20 +76,20 @@ class JobReporter:
     first are silent.
     """
 
-    __slots__ = ("_batch", "_sender", "_silent")
+    __slots__ = ("_sender", "_silent", "batch")
 
     def __init__(self, sender: ReportSender, batch: int, silent: bool = False) -> None:
         self._sender = sender
-        self._batch = batch
+        self.batch = batch
         self._silent = silent
 
     def progress(self, place: int, fraction: float, text: str) -> None:
         if not self._silent:
-            self._sender.add(self._batch, place, (fraction, text))
+            self._sender.add(self.batch, place, (fraction, text))
 
     def log(self, place: int, lines: Sequence[str]) -> None:
         if not self._silent:
-            self._sender.add(self._batch, place, None, lines)
+            self._sender.add(self.batch, place, None, lines)
 
     def cancelled(self, place: int) -> bool:
-        return self._sender.cancel_flags.holds(self._batch, place)
+        return self._sender.cancel_flags.holds(self.batch, place)
