@@ -8,14 +8,65 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from typing import Any
+from typing import Any, Final
+from weakref import WeakKeyDictionary
 
 from ...common.errors import InvalidArgument, NotFound, PermissionDenied
 from ...protocol.job_status import JobStatus
 from ...protocol.limits import STATUSES_MAX
+from ..connection.queue_ref import QueueRef
 from ..connection.steps import Steps
 from ..session.request import Request
-from ..session.terms import Term
+from ..session.terms import Term, Terms
+
+PROBES_MAX: Final = 24  # The probes of one request reach about 8 million jobs ahead.
+
+
+class KeptJobs:
+    """The jobs of one queue that are known to be older than a term, which are all jobs up to the offset `last`.
+
+    Offsets grow with time, so one old job vouches for all jobs before it. The probes therefore look ahead, at
+    distances that double, and a loop over many handles needs only a few requests.
+    """
+
+    def __init__(self) -> None:
+        self.last = -1
+        self._probe_count = PROBES_MAX
+
+    def extend(self, queue: str, term: Term, offset: int) -> Steps[None]:
+        """Try to raise `last` to `offset` or beyond. A failed try halves the probes, to waste few requests."""
+        while self.last < offset and self._probe_count:
+            offsets = [offset + 2**power - 1 for power in range(self._probe_count)]
+            try:
+                reply = yield Request("job_status", {"queue": queue, "offsets": offsets, "term_ms": term.began_ms})
+            except (InvalidArgument, PermissionDenied):  # The node is older, or a job belongs to another user.
+                self._probe_count //= 2
+                continue
+
+            self.last = max([self.last, *(job["offset"] for job in reply.body["jobs"] if job.get("is_later") is False)])
+            if self.last < offset:
+                self._probe_count //= 2
+            return
+
+
+# For each client: the current `Terms.count`, and the kept jobs by queue, incarnation and first doubted term.
+_kept: Final = WeakKeyDictionary[Terms, tuple[int, dict[tuple[str, str | None, Term], KeptJobs]]]()
+
+
+def find_lost_in(terms: Terms, ref: QueueRef, term: Term, indexes: Mapping[int, int]) -> Steps[list[int]]:
+    """Do what `find_lost` does, but share the broker's replies among all handles of a client."""
+    doubted = [offset for offset, index in indexes.items() if not 0 < index < term.start]
+    if not doubted:
+        return []
+
+    count, by_queue = _kept.get(terms, (-1, {}))
+    if count != terms.count:  # The latest term may have begun on a backup.
+        by_queue = {}
+        _kept[terms] = terms.count, by_queue
+    kept = by_queue.setdefault((ref.name, ref.incarnation, term), KeptJobs())
+
+    yield from kept.extend(ref.name, term, max(doubted))
+    return (yield from find_lost(ref.name, term, {offset: indexes[offset] for offset in doubted if offset > kept.last}))
 
 
 def find_lost(queue: str, term: Term, indexes: Mapping[int, int]) -> Steps[list[int]]:
@@ -40,16 +91,16 @@ def make_error(queue: str, offset: int) -> NotFound:
 
 def check_handles(handles: Iterable[Any]) -> Steps[None]:
     """Raise NotFound if one of these jobs is lost, and otherwise note that they are known in the current term."""
-    groups: dict[tuple[Any, int, str], list[Any]] = {}
+    groups: dict[tuple[Any, int, str, str | None], list[Any]] = {}
     for job in handles:
         if job._terms != (terms := job._connection.session.terms).count:
-            groups.setdefault((terms, job._terms, job.queue), []).append(job)
-    for (terms, before, queue), jobs in groups.items():
+            groups.setdefault((terms, job._terms, job.queue, job._ref.incarnation), []).append(job)
+    for (terms, before, queue, incarnation), jobs in groups.items():
         count, term = terms.count, terms.find_next(before)
         # An id that a person has typed means the job that answers the first request.
         found = (job for job in jobs if job._ref.incarnation is not None and not _was_unknown(job))
         indexes = {job.offset: job._index for job in found}
-        for offset in (yield from find_lost(queue, term, indexes)):
+        for offset in (yield from find_lost_in(terms, QueueRef(queue, incarnation), term, indexes)):
             raise make_error(queue, offset)
         for job in jobs:
             job._terms = count

@@ -13,6 +13,7 @@ from kit.command_line import run_command
 from kit.waiting import wait_until
 
 import penstock
+from penstock.client.jobs import read_ahead
 from penstock.client.tables.rows import Scan
 from penstock.testing import Broker
 
@@ -213,5 +214,72 @@ def test_an_asyncio_handle_of_a_lost_job_raises(site):
             site.restore(submit_others)
             with pytest.raises(penstock.NotFound, match="restored"):
                 await lost.result(WAIT_S)
+
+    asyncio.run(main())
+
+
+def open_handles(client, source, count):
+    """Return handles that do not know when their jobs were stored. The result of each job is its index."""
+    array = client.submit_many("q", range(count))
+    if source == "retry":
+        with client.consumer("q", prefetch=0) as consumer:
+            while client.describe("q").ready:
+                for message in consumer.receive_many(1000, 0):
+                    message.reject()
+        handles = [job.retry() for job in array]
+    else:
+        handles = [*client.job_array(array.id)] if source == "array" else [client.job(job.id) for job in array]
+    for job in handles[:1] if source == "array" else handles:
+        job.status()
+    return handles
+
+
+@pytest.mark.long_except("1-array")
+@pytest.mark.parametrize("source", ["array", "job", "retry"])
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_handles_need_few_requests_after_a_restart_or_a_failover(nodes, source, monkeypatch):
+    monkeypatch.setattr(read_ahead, "PROMPT_S", WAIT_S)  # A busy machine must not switch off reading ahead.
+    with Broker(nodes) as broker:
+        client = broker.connect()
+        client.create_queue("q")
+        handles = open_handles(client, source, 1000)
+        finish(client)
+        broker.advance(1)
+        broker.crash_primary()
+        broker.advance(1)
+
+        before = client.status()["counters"]["heard"]
+        assert client._connection.session.terms.count == 1
+        assert [job.result(WAIT_S) for job in handles] == [*range(1000)]
+        assert client.status()["counters"]["heard"] - before < 100
+
+
+@pytest.mark.parametrize("is_reversed", [False, pytest.param(True, marks=pytest.mark.long)])
+def test_the_checks_of_kept_handles_vouch_for_no_lost_job(site, is_reversed):
+    kept = open_handles(site.client, "job", 8)
+    site.back_up()
+    lost = open_handles(site.client, "job", 4)
+    site.restore(submit_others)
+    for job in [*kept, *lost][:: -1 if is_reversed else 1]:
+        if job in kept:
+            assert job.result(WAIT_S) == job.offset
+        else:
+            with pytest.raises(penstock.NotFound, match="restored from a backup"):
+                job.result(WAIT_S)
+
+
+def test_asyncio_handles_from_ids_notice_a_restore(site):
+    async def main():
+        async with penstock.connect_async(site.daemon.endpoint, retry_for=WAIT_S) as client:
+            await client.submit_many("q", range(8))
+            site.back_up()
+            await client.submit_many("q", range(4))
+            jobs = client.job_array("q/0-11")
+            await jobs.statuses()
+            site.restore(submit_others)
+            assert [await job.result(WAIT_S) for job in jobs[:8]] == [*range(8)]
+            for job in jobs[8:]:
+                with pytest.raises(penstock.NotFound, match="restored from a backup"):
+                    await job.result(WAIT_S)
 
     asyncio.run(main())
