@@ -30,6 +30,7 @@ from .reruns import rerun_batch
 
 AT_ONCE: Final = 100  # The most jobs that are read at the same time.
 TOLD_MAX: Final = 10  # The most retried jobs whose children are looked up for a warning.
+WARNED_FIELDS: Final = ("status", "reason", "saved", "dependents")  # What the warnings need to know about a job.
 Retried = tuple[int | None, int, int]  # The first dead job if it is known, the count, and the first new job.
 Run = tuple[int, int, bool]  # The first dead job, the count, and whether the jobs need `job_rerun`.
 
@@ -53,7 +54,11 @@ def retry_jobs(queue: str, spans: Iterable[Span], fresh: bool = False, tells: bo
 
 
 def _move_letters(queue: str, spans: Iterable[Span], fresh: bool) -> Steps[list[Retried]]:
+    spans = [*spans]
     bodies = yield from apply_to_spans("job_retry", queue, spans, **_fresh_args(fresh))
+    has_skipped_jobs = len(bodies) < sum(1 for _ in cut_spans(spans, RETRY_MAX))
+    if has_skipped_jobs:
+        yield from _check_queue(queue)
     return [it for body in bodies for it in body["retried"]]
 
 
@@ -109,27 +114,53 @@ def _follow_plan(
     for first, count, is_stale in runs:
         if not is_stale:
             some = {"limit": count} if "limit" in args else {"offset": first, "count": count}
-            with suppress(*[NotFound] * may_skip):
-                retried += _list_retried((yield from _send(op, same | some, next(keys))))
+            if body := (yield from _try_step(args["queue"], _send(op, same | some, next(keys)), may_skip)):
+                retried += _list_retried(body)
             continue
         for offset in range(first, first + count):
-            with suppress(*[NotFound] * may_skip):
-                body = yield from once_each(next(keys), rerun_batch({**same, "offset": offset}))
+            step = once_each(next(keys), rerun_batch({**same, "offset": offset}))
+            if body := (yield from _try_step(args["queue"], step, may_skip)):
                 retried.append((offset, 1, body["offset"]))
                 reruns.append(body["offset"])
     yield from _warn_of_reruns(args["queue"], reruns)
     return retried
 
 
+def _try_step(queue: str, step: Steps[Mapping[str, Any]], may_skip: bool) -> Steps[Mapping[str, Any] | None]:
+    """Return the reply to a step of a plan. If `may_skip`, return None if its jobs are gone but their queue is not."""
+    try:
+        return (yield from step)
+    except NotFound:
+        if not may_skip:
+            raise
+    yield from _check_queue(queue)
+    return None
+
+
+def _check_queue(queue: str) -> Steps[None]:
+    """Raise NotFound if the queue was deleted. Any other error would hide the jobs that have been retried."""
+    try:
+        yield Request("job_status", {"queue": queue, "offsets": []})
+    except NotFound:
+        raise
+    except PermissionDenied:  # A user may have the right to retry jobs, but not to read them.
+        pass
+    except PenstockError as error:
+        _warn_of_failed_read(queue, error)
+
+
+def _warn_of_failed_read(queue: str, error: PenstockError) -> None:
+    log.warning("jobs of %s were retried, but could not be checked afterwards: %s", queue, error.message)
+
+
 def _warn_of_reruns(queue: str, offsets: list[int]) -> Steps[None]:
     """Warn if jobs with new parents are cancelled or have kept saved values, without which steps would run twice."""
     cancelled, saved = dict[int, str](), list[int]()
-    for at in range(0, len(offsets), AT_ONCE):
-        for offset, info in (yield from _read_jobs(queue, offsets[at : at + AT_ONCE])).items():
-            if info["status"] == JobStatus.CANCELLED:
-                cancelled[offset] = info["reason"]
-            if info["saved"]:
-                saved.append(offset)
+    for offset, info in (yield from _read_jobs(queue, offsets)).items():
+        if info["status"] == JobStatus.CANCELLED:
+            cancelled[offset] = info["reason"]
+        if info["saved"]:
+            saved.append(offset)
     for reason in itertools.islice(cancelled.values(), 1):
         id = array_id(queue, spans_of([*cancelled]))
         log.warning("the retry %s is cancelled, since %s: retry it to repair the pipeline", id, reason)
@@ -143,11 +174,21 @@ def _warn_of_reruns(queue: str, offsets: list[int]) -> Steps[None]:
 
 def _read_jobs(queue: str, offsets: Iterable[int]) -> Steps[dict[int, Mapping[str, Any]]]:
     """Return the jobs that can be read. The retry has succeeded, and an error would hide that from the caller."""
-    requests = [Request("job_info", {"queue": queue, "offset": offset}) for offset in offsets]
-    if requests:
-        with suppress(PenstockError):
+    jobs: dict[int, Mapping[str, Any]] = {}
+    unsent = (Request("job_info", {"queue": queue, "offset": offset}) for offset in offsets)
+    has_failed = False
+    while not has_failed and (requests := [*itertools.islice(unsent, AT_ONCE)]):
+        try:
             yield AllOf(requests)
-    return {it.args["offset"]: it.body for it in requests if it.done and not it.error}
+        except (NotFound, PermissionDenied):  # A job may be forgotten, or hidden from this user.
+            pass
+        except PenstockError as error:
+            _warn_of_failed_read(queue, error)
+            has_failed = True  # In an outage, each further read would wait just as long.
+        for request in requests:
+            if request.done and not request.error:
+                jobs[request.args["offset"]] = {name: request.body.get(name) for name in WARNED_FIELDS}
+    return jobs
 
 
 def _plan(op: str, args: Mapping[str, Any]) -> Steps[list[Run]]:
@@ -190,7 +231,7 @@ def conclude(queue: str, retried: Sequence[Retried], tells: bool = True) -> Step
     """Return the new jobs. If `tells`, warn of the jobs that the dead jobs have cancelled, which stay cancelled."""
     offsets = (at for old, count, _ in retried if tells and old is not None for at in range(old, old + count))
     jobs = yield from _read_jobs(queue, itertools.islice(offsets, TOLD_MAX))
-    found = [(offset, child) for offset, info in jobs.items() for child in info.get("dependents", ())]
+    found = [(offset, child) for offset, info in jobs.items() for child in info["dependents"] or ()]
     for offset, (name, first, count) in found[:1]:
         id = array_id(name, [(first, count)])
         log.warning(
