@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 import msgpack
 
-from ...client.jobs.commands import WHOLE_OUTPUT, check_of, is_excerpt
+from ...client.jobs.commands import WAS_CONFINED, WHOLE_OUTPUT, check_of, is_excerpt
 from ...client.types.job_errors import other_host_in
 from ...common.errors import CommandFailed, InvalidArgument, NotFound, PenstockError, visible
 from ...protocol import values
@@ -29,6 +29,10 @@ if TYPE_CHECKING:
 LOOK_S = 0.2
 AHEAD_MAX = 5_000  # The most jobs whose statuses are read at once.
 NOT_KEPT = "it was not kept, which needs `job run` with --wait or --keep-output, and a pool of 0.5.0 or later"
+CONFINEMENT_HINT = (
+    "hint: the command was confined to protect the node's key, so it could not see the broker's data directory or "
+    "saved logins, use sudo, or act as an admin"
+)
 
 
 class Outputs:
@@ -41,6 +45,7 @@ class Outputs:
         self._client, self._jobs, self._as_json, self._frees = client, jobs, as_json, frees
         self._printed, self._cancelled, self._code, self._next_s = 0, 0, OK, 0.0
         self._failed: set[int] = set()  # The indexes of the commands that have failed.
+        self._has_confined_failure = False
 
     def print_finished(self) -> None:
         """Print the next outputs as far as their jobs have finished, unless that was checked just now."""
@@ -60,6 +65,8 @@ class Outputs:
         """
         for outcome in outcomes_of(self._next(len(self._jobs))):
             self._print(outcome)
+        if self._has_confined_failure and not self._as_json:
+            output.note(CONFINEMENT_HINT)
         if self._cancelled > 1 and not self._as_json:
             output.note(f"error: {self._cancelled:,} jobs were cancelled in all")
         if self._failed and bodies and len(self._jobs) > 1 and not self._as_json:
@@ -86,6 +93,7 @@ class Outputs:
         error, result, is_whole = outcome.error, outcome.value, True
         if isinstance(error, CommandFailed):
             result = {"exit_code": error.exit_code, "stdout": error.stdout, "stderr": error.stderr}
+            self._has_confined_failure |= WAS_CONFINED in error.message
         if error is None and not (isinstance(result, dict) and result.keys() >= {"exit_code", "stdout", "stderr"}):
             raise InvalidArgument(f"job {outcome.id} is not a command", "leave out --output")
         is_long = result is not None and any(is_excerpt(result[stream]) for stream in ("stdout", "stderr"))

@@ -3,7 +3,11 @@
 The paths are covered in a mount namespace. A second user namespace below the first one locks these mounts, so that not
 even root can remove them there. The kernel also keeps the command from inspecting processes outside its namespace.
 
-This file is started by its path, because only a process with a single thread can enter a user namespace.
+Root keeps its access to the files of other users only if their ids are mapped in these namespaces, so all ids are.
+Linux lets other users map only their own ids. See user_namespaces(7).
+
+This file is started by its path, because only a process with a single thread can enter a user namespace. For single
+commands, `compute/process/program_runner.py` loads it by its path and calls `hide`, which saves the start of Python.
 """
 
 from __future__ import annotations
@@ -14,10 +18,11 @@ import os
 import signal
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 
 _CLONE_NEWNS, _CLONE_NEWUSER = 0x20000, 0x10000000
 _MS_RDONLY, _MS_BIND = 1, 4096
-PASSED = b"PENSTOCK_PASSED_"  # See `compute/calls/member_commands.py`.
+PASSED = b"PENSTOCK_PASSED_"  # A pool of 0.9.0 puts this prefix before the variables of a command.
 CANNOT_START = 126
 
 
@@ -37,10 +42,61 @@ def hide(paths: Sequence[str]) -> None:
 
 def _enter_namespaces(library: ctypes.CDLL) -> None:
     user, group = os.geteuid(), os.getegid()
+    if user == 0:
+        _unshare_with_all_ids(library)
+    else:
+        _unshare(library)
+
+    # Root may lack the capabilities to map other ids, as in some containers.
+    if not _read("/proc/self/uid_map"):
+        _write("/proc/self/uid_map", b"%d %d 1" % (user, user))
+    if not _read("/proc/self/gid_map"):
+        _write("/proc/self/setgroups", b"deny")
+        _write("/proc/self/gid_map", b"%d %d 1" % (group, group))
+
+
+def _unshare(library: ctypes.CDLL) -> None:
     _check(library.unshare(_CLONE_NEWUSER | _CLONE_NEWNS), "a user namespace")
-    for name, text in (("setgroups", "deny"), ("uid_map", f"{user} {user} 1"), ("gid_map", f"{group} {group} 1")):
-        with open(f"/proc/self/{name}", "w") as file:
-            file.write(text)
+
+
+def _unshare_with_all_ids(library: ctypes.CDLL) -> None:
+    """Enter new namespaces, and try to map every id to itself. Only a process that stays outside may do that."""
+    process = os.path.realpath("/proc/self")
+    maps = {path: _build_identity_map(path) for path in (f"{process}/uid_map", f"{process}/gid_map")}
+    reader, writer = os.pipe()
+    mapper = os.fork()
+    if mapper == 0:
+        try:
+            os.close(writer)
+            os.read(reader, 1)
+            for path, text in maps.items():
+                with suppress(PermissionError):  # The caller finds the map empty.
+                    _write(path, text)
+        finally:
+            os._exit(0)
+
+    os.close(reader)
+    try:
+        _unshare(library)
+    finally:
+        os.close(writer)
+        os.waitpid(mapper, 0)
+
+
+def _build_identity_map(path: str) -> bytes:
+    """Return a map for a child namespace that keeps all ids of the map in this file."""
+    ranges = map(bytes.split, _read(path).splitlines())
+    return b"".join(b"%s %s %s\n" % (first, first, count) for first, _, count in ranges)
+
+
+def _read(path: str) -> bytes:
+    with open(path, "rb", buffering=0) as file:
+        return file.read()
+
+
+def _write(path: str, text: bytes) -> None:
+    with open(path, "wb", buffering=0) as file:
+        file.write(text)
 
 
 def _check(result: int, what: str) -> None:

@@ -17,6 +17,7 @@ COMMANDS_QUEUE = "commands"  # the default queue for command jobs and for pools 
 # `check_of` the excerpt, and either the bytes or the reason why they are missing.
 WHOLE_OUTPUT = "penstock."
 OUTPUT_MAX = 20_000  # the bytes of each stream in the error of a failed command, which may have 64 KiB in all
+WAS_CONFINED = " while it was confined"  # The error of a confined command has these words after the exit code.
 _LEFT_OUT = re.compile(r"\n\.\.\. \d+ bytes left out \.\.\.\n")
 
 

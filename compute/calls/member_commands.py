@@ -6,10 +6,8 @@
 from __future__ import annotations
 
 import json
-import os
-from collections.abc import Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from ...common.errors import NotFound
 from ...protocol.access import ADMIN
@@ -18,21 +16,12 @@ from ..tasks.current_job import CurrentJob, Running
 
 if TYPE_CHECKING:
     from ...client import Client
-
-PASSED: Final = "PENSTOCK_PASSED_"  # `cli/local/hiding.py` removes this prefix from the names of variables.
+    from ..process.program_runner import Hiding
 
 
 class Confined(NamedTuple):
-    words: list[str]
+    hiding: Hiding
     variables: dict[str, str]
-
-    def wrap(
-        self, program: str, command: list[str], environment: Mapping[str, str]
-    ) -> tuple[list[str], dict[str, str]]:
-        """Return the words and variables to run. A variable such as LD_PRELOAD must act only after the hiding."""
-        passed = {PASSED + name: value for name, value in environment.items()}
-        own = {name: os.environ[name] for name in ("LD_LIBRARY_PATH",) if name in os.environ}
-        return [*self.words, program, *command[1:]], {**own, **passed, PASSED: command[0]}
 
 
 def find_confinement(path: str, job: CurrentJob, running: Running) -> Confined | None:
@@ -40,7 +29,9 @@ def find_confinement(path: str, job: CurrentJob, running: Running) -> Confined |
     if running.origin.read(lambda client: _is_of_admin(client, job.id)):
         return None
     with open(path, encoding="utf-8") as file:
-        return Confined(*json.load(file))
+        words, variables = json.load(file)
+    _python, _isolated, _no_site, script, *paths, _end = words
+    return Confined((script, paths), variables)
 
 
 def _is_of_admin(client: Client, id: str) -> bool:

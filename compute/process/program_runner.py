@@ -11,6 +11,8 @@ With SERVE, the script runs one command after the other for a worker process, be
 than a short command. Its stdin is a socket, over which `runners.py` sends the commands and signals, and gets the exit
 codes. Otherwise the script runs one command, and exits in the same way, with the same exit code or signal.
 
+A command that must not see the node's secrets is forked, and hides them with `cli/local/hiding.py` before it starts.
+
 SIGTERM is forwarded to the command, which is killed after TERM_S. The signal KILL kills the command immediately. The
 signal ASK sends it SIGTERM without a deadline.
 
@@ -34,8 +36,9 @@ import signal
 import socket
 import struct
 import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import cache
 from time import monotonic, sleep
 
 TERM_S = 2.0  # How long the command's processes get to exit after SIGTERM.
@@ -58,6 +61,7 @@ _SIGNALS = (signal.SIGTERM, signal.SIGCHLD, KILL, ASK)
 # Signals that a worker process or Python ignores. The command gets their defaults back.
 _IGNORED = {signal.SIGINT, signal.SIGPIPE, signal.SIGXFSZ}
 
+Hiding = tuple[str, list[str]]  # The script that hides paths from a command, and these paths.
 Ended = dict[int, tuple[int, int]]  # The wait status and `ru_maxrss` of each reaped process, by pid.
 
 
@@ -139,7 +143,7 @@ def serve(parent: int) -> None:
 
 
 def _run_order(data: bytearray, outputs: Sequence[int], events: _Events) -> bytes:
-    program, words, environment, cwd, umask, cores = marshal.loads(data)
+    program, words, environment, cwd, umask, cores, hiding = marshal.loads(data)
     started, code, peak, error_number = 0, CANNOT_START, 0, 0
     try:
         for each in outputs:
@@ -148,7 +152,10 @@ def _run_order(data: bytearray, outputs: Sequence[int], events: _Events) -> byte
         if sys.platform == "linux" and cores:
             os.sched_setaffinity(0, cores)
         os.chdir(cwd)
-        started = _spawn(program, words, environment, outputs)
+        if hiding is None:
+            started = _spawn(program, words, environment, outputs)
+        else:
+            started = _spawn_confined(program, words, environment, outputs, hiding)
     except OSError as error:
         error_number = error.errno or errno.EIO
     os.chdir("/")  # Do not keep the command's file system busy.
@@ -171,6 +178,58 @@ def _spawn(program: str, words: list[str], environment: Mapping[str, str], outpu
     return os.posix_spawn(
         program, words, environment, file_actions=actions, setpgroup=0, setsigmask=(), setsigdef=_IGNORED
     )
+
+
+def _spawn_confined(
+    program: str, words: list[str], environment: Mapping[str, str], outputs: Sequence[int], hiding: Hiding
+) -> int:
+    """Start a command as `_spawn` does, but hide some paths from it. It never runs if they cannot be hidden."""
+    script, paths = hiding
+    hide = _load_hide(script)
+    reader, writer = os.pipe()  # It carries the number of an error, and `execve` closes it.
+    child = os.fork()
+    if child == 0:
+        try:
+            _prepare_child(outputs)
+            try:
+                hide(paths)
+            except OSError as error:
+                os.write(2, os.fsencode(f"{error.filename or program}: {error.strerror}\n"))
+            else:
+                os.execve(program, words, environment)
+        except OSError as error:
+            os.write(writer, bytes([error.errno or errno.EIO]))
+        finally:
+            os._exit(CANNOT_START)
+
+    os.close(writer)
+    failure = os.read(reader, 1)
+    os.close(reader)
+    if failure:
+        os.waitpid(child, 0)
+        raise OSError(failure[0], os.strerror(failure[0]))
+    return child
+
+
+@cache
+def _load_hide(script: str) -> Callable[[Sequence[str]], None]:
+    """Return the function `hide` of a script."""
+    from importlib.machinery import SourceFileLoader  # Most pools never confine a command.
+
+    names: dict[str, Callable[[Sequence[str]], None]] = {}
+    exec(SourceFileLoader("hiding", script).get_code("hiding") or "", names)
+    return names["hide"]
+
+
+def _prepare_child(outputs: Sequence[int]) -> None:
+    """Give a forked process the group, the signals and the outputs that `_spawn` gives to a command."""
+    os.setpgid(0, 0)
+    signal.set_wakeup_fd(-1)
+    for number in (*_SIGNALS, *_IGNORED):
+        signal.signal(number, signal.SIG_DFL)
+    signal.pthread_sigmask(signal.SIG_SETMASK, ())
+    for target, each in enumerate(outputs, 1):
+        os.dup2(each, target)
 
 
 def _finish(started: int, events: _Events, patient: bool, stderr: int | None = None) -> tuple[int, int]:

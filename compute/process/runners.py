@@ -49,14 +49,16 @@ class Runner:
         return bool(poll.poll(0))
 
     def start(
-        self, program: str, words: list[str], cwd: str, environment: Mapping[str, str], umask: int | None
-    ) -> tuple[int, int]:
+        self, program: str, words: list[str], cwd: str, environment: Mapping[str, str], umask: int | None,
+        hiding: program_runner.Hiding | None = None,
+    ) -> tuple[int, int]:  # fmt: skip
         """Start a command, and return the descriptors of its stdout and stderr, which the caller must close."""
         if umask is None:
             os.umask(umask := os.umask(0o077))
         encoded = dict(zip(map(_encode, environment), map(_encode, environment.values()), strict=True))
         data = marshal.dumps((
-            os.fsencode(program), [*map(os.fsencode, words)], encoded, os.fsencode(cwd), umask, system.affinity()
+            os.fsencode(program), [*map(os.fsencode, words)], encoded, os.fsencode(cwd), umask, system.affinity(),
+            hiding,
         ))  # fmt: skip
         (stdout, its_stdout), (stderr, its_stderr) = os.pipe(), os.pipe()
         meter.runs_command(self._process.pid, self._cpu_us)

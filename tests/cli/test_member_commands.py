@@ -9,9 +9,11 @@ import pytest
 from kit.waiting import wait_for_log, wait_until
 
 import penstock
+from penstock.cli.local.node_folder import node_token
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs user namespaces")]
 PENSTOCK = [sys.executable, "-P", "-m", "penstock"]
+UP = ["up", "--allow-commands", "--ranks", "1", "--no-web", "--no-mpi"]
 WAIT_S = 100
 
 
@@ -27,7 +29,7 @@ def start(directory, *words, settings=""):
         process = subprocess.Popen(command, cwd=directory, env=variables, stdout=file, stderr=file)
     try:
         wait_for_log(log, "ready for")
-        with penstock.connect(token=(data / "pools.token").read_text()) as node:
+        with penstock.connect(token=str(node_token(data, data / "curve.key_secret"))) as node:
             known = {user.name for user in node.users.list()}
             node.users.set_role("runners", ["push:commands"])
             for name, roles in {"ana": ["runners"], "ben": []}.items():
@@ -47,7 +49,7 @@ def check_health(admin, variables):
 
 
 def test_only_the_commands_of_admins_have_the_key(tmp_path):
-    with start(tmp_path, "up", "--allow-commands", "--ranks", "1", "--no-web", "--no-mpi") as (admin, ana, variables):
+    with start(tmp_path, *UP) as (admin, ana, variables):
         admin.configure("commands", max_failures=1)
         look = ["cat", str(tmp_path / "penstock-data/pools.token")]
         assert admin.submit_command(look).result(WAIT_S)["stdout"].startswith("pstk1_")
@@ -71,3 +73,60 @@ def test_a_pool_that_confines_nothing_names_the_members(tmp_path):
         assert (done.returncode, "warning: ana can act as admin" in done.stderr) == (0, True), done
     with start(tmp_path, "serve", settings=settings):
         wait_for_log(tmp_path / "log", "ana can act as admin")
+
+
+@pytest.mark.skipif(os.name == "nt" or os.geteuid() != 0, reason="needs root")
+def test_a_confined_command_of_root_uses_the_files_of_other_system_users(tmp_path):
+    project = tmp_path / "project"
+    project.mkdir(mode=0o700)
+    os.chown(project, 1000, 1000)
+    data = project / "penstock-data"
+    write = ["sh", "-c", 'echo 1 >"$0" && chown 1001:1001 "$0" && stat -c %u:%g . "$0"']
+    owners = "1000:1000\n1001:1001\n"
+
+    with start(project, *UP) as (admin, ana, _):
+        admin.configure("commands", max_failures=1)
+        for name, client in {"control": admin, "confined": ana}.items():
+            assert client.submit_command([*write, name], cwd=project).result(WAIT_S)["stdout"] == owners
+
+        # The mounts stay locked, and the parent process, which sees the key, stays out of reach.
+        look = ["sh", "-c", 'umount "$0"; cat "$0/pools.token" "/proc/$PPID/root$0/pools.token"', str(data)]
+        with pytest.raises(penstock.CommandFailed) as failure:
+            ana.submit_command(look).result(WAIT_S)
+        assert failure.value.stdout == ""
+        assert "Permission denied" in failure.value.stderr
+
+
+def test_a_failed_command_says_that_it_was_confined(tmp_path):
+    (tmp_path / "no-interpreter").write_text("true\n")
+    (tmp_path / "no-interpreter").chmod(0o755)
+
+    with start(tmp_path, *UP) as (admin, ana, variables):
+        admin.configure("commands", max_failures=1)
+        for client, is_confined in (admin, False), (ana, True):
+            with pytest.raises(penstock.CommandFailed) as failure:
+                client.submit_command(["false"]).result(WAIT_S)
+            assert ("confined" in str(failure.value)) == is_confined
+            with pytest.raises(penstock.CommandFailed, match="name an interpreter"):
+                client.submit_command(["./no-interpreter"], cwd=tmp_path).result(WAIT_S)
+            with pytest.raises(penstock.CommandFailed) as failure:
+                client.submit_command(["sh", "-c", "kill -INT $$"]).result(WAIT_S)
+            assert failure.value.exit_code == -2
+
+        with pytest.raises(penstock.CommandFailed, match="No such file"):
+            ana.submit_command(["cat", "pools.token"], cwd=tmp_path / "penstock-data").result(WAIT_S)
+        (tmp_path / "penstock-data/inner").mkdir()
+        with pytest.raises(penstock.CommandFailed, match="inner: No such file"):
+            ana.submit_command(["cat", "../pools.token"], cwd=tmp_path / "penstock-data/inner").result(WAIT_S)
+
+        variables["PENSTOCK_TOKEN"] = admin.users.add_token("laptop", user="ana")
+        command = [*PENSTOCK, "job", "run", "--wait", "--array", "1-2", "--", "false"]
+        done = subprocess.run(command, env=variables, cwd=tmp_path, capture_output=True, text=True, timeout=WAIT_S)
+        assert (done.returncode, done.stderr.count("confined")) == (1, 1), done
+
+
+def test_a_command_in_a_confined_pool_says_so(tmp_path):
+    with start(tmp_path, *UP, "--allow", "math") as (admin, _, _):
+        admin.configure("commands", max_failures=1)
+        with pytest.raises(penstock.CommandFailed, match="while it was confined"):
+            admin.submit_command(["cat", "penstock-data/admin.login"], cwd=tmp_path).result(WAIT_S)
