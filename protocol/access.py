@@ -38,6 +38,7 @@ TOKEN: Final = "token"  # A key for programs, which may be restricted to a scope
 KINDS_OF_KEYS = (PASSWORD, LOGIN, TOKEN)
 NODE: Final = "node"  # The key of a broker node, which may do everything. These keys are not stored with the users.
 KEY_BYTES = 32
+SCOPE_WORDS: Final = "this token is only for"
 
 
 def is_protected(name: str) -> bool:
@@ -129,6 +130,29 @@ def rights_on(name: str, grants: Iterable[Grant]) -> frozenset[str]:
     if ADMIN in found:
         return frozenset(RIGHTS)
     return frozenset(found | {SEE} if found else found)
+
+
+def describe_scope(scope: Iterable[Grant | str]) -> str:
+    """Return the words with which errors name a token's scope."""
+    return f"{SCOPE_WORDS} {', '.join(map(str, scope))}"
+
+
+def explain_denial(grants: Iterable[Grant], scope: Scope, rights: Iterable[str], name: str, remedy: str) -> str:
+    """Return the hint for a caller who has none of these rights on `name`.
+
+    `remedy` says how the user can get such a right. That is needless if only the scope of a token lacks the right, and
+    it is not enough if the scope lacks the right too.
+    """
+    if scope is None:
+        return remedy
+
+    wanted = frozenset(rights)
+    limit = describe_scope(scope)
+    if wanted & rights_on(name, grants):
+        return f"{limit}: use another one"
+    if wanted & rights_on(name, scope):
+        return remedy
+    return f"{limit}, so another token is needed too; {remedy}"
 
 
 class Rule(NamedTuple):

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from ...common.errors import PermissionDenied
-from ...protocol.access import PULL
+from ...protocol.access import PULL, describe_scope
 from ..state.access import Caller
 
 KEPT_MS: Final = 300_000  # This covers the pause before a restart, and a slow import.
@@ -23,7 +23,10 @@ class PoolFailures:
     def add(self, args: Mapping[str, Any], caller: Caller | None, now_ms: int) -> None:
         # A pool that cannot import its tasks does not know its queues, so the right to pull from any queue is enough.
         if caller and not any(PULL in caller.on(it.pattern) for it in (*caller.grants, *(caller.scope or ()))):
-            raise PermissionDenied(f"{caller.name} may not pull from any queue", "a pool needs the right to pull")
+            hint = "a pool needs the right to pull"
+            if caller.scope is not None:
+                hint += f", and {describe_scope(caller.scope)}"
+            raise PermissionDenied(f"{caller.name} may not pull from any queue", hint)
         key = caller.user_name if caller else None, args["host"], args["tasks"]
         at_ms, count, _ = self._last.pop(key, (now_ms, 0, args))
         self._last[key] = now_ms, count + 1 if now_ms - at_ms < KEPT_MS else 1, args

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from ...common.errors import AlreadyExists, InvalidArgument, PermissionDenied
 from ...common.units import moment_text
-from ...protocol.access import ADMIN, EVERYTHING, LOGIN, PASSWORD, TOKEN, Grant, rights_on
+from ...protocol.access import ADMIN, EVERYTHING, LOGIN, PASSWORD, TOKEN, Grant
 from ..state.access import AccessTable, Caller
 from ..state.state import State
 from .proposals import Args
@@ -30,7 +30,7 @@ def check_keys(state: State, caller: Caller, op: str, args: Args) -> None:
         return
     if args.get("user", caller.name) != caller.name or (known is not None and known.user != caller.user):
         message = f"{caller.name} has no right to the keys of other users"
-        raise PermissionDenied(message, scope_hint(caller, ADMIN, EVERYTHING) or "ask an admin")
+        raise PermissionDenied(message, caller.explain_denial([ADMIN], EVERYTHING, "ask an admin"))
     if caller.kind == TOKEN:
         _check_issuer(access, caller, op, args)
     if kind == PASSWORD and caller.kind != PASSWORD:
@@ -47,13 +47,6 @@ def guessed_password(access: AccessTable, caller: Caller, args: Args) -> bytes |
     public: bytes = args.get("public", b"")
     known = access.keys.get(public)
     return public if known is not None and known.kind == PASSWORD and known.user != caller.user else None
-
-
-def scope_hint(caller: Caller, right: str, name: str) -> str:
-    """Return a hint if only the token's scope denies this right, or "" if the user lacks the right as well."""
-    if caller.scope is None or right not in rights_on(name, caller.grants):
-        return ""
-    return f"this token is only for {', '.join(map(str, caller.scope))}: use another one"
 
 
 def _check_issuer(access: AccessTable, caller: Caller, op: str, args: Args) -> None:

@@ -12,7 +12,20 @@ from heapq import heapify, heapreplace
 from typing import Any, NamedTuple
 from zlib import crc32
 
-from ...protocol.access import ADMIN, EVERYTHING, ISSUE, LOGIN, NODE, PASSWORD, ROLES, Grant, Grants, Scope, rights_on
+from ...protocol.access import (
+    ADMIN,
+    EVERYTHING,
+    ISSUE,
+    LOGIN,
+    NODE,
+    PASSWORD,
+    ROLES,
+    Grant,
+    Grants,
+    Scope,
+    explain_denial,
+    rights_on,
+)
 
 REMEMBERED_MAX = 1_000  # The most queue names for which a caller's rights are cached. Clients can ask about any name.
 FORMER_KEYS_MAX = 20_000  # The most removed keys, of all users together, whose owners are remembered.
@@ -79,6 +92,10 @@ class Caller:
                 known &= rights_on(name, self.scope)
             self._on[name] = known
         return known
+
+    def explain_denial(self, rights: Iterable[str], name: str, remedy: str) -> str:
+        """Return the hint for a lack of these rights. It names the token's scope if `remedy` alone cannot help."""
+        return explain_denial(self.grants, self.scope, rights, name, remedy)
 
     @property
     def user_name(self) -> str | None:

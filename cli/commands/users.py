@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ...common.errors import InvalidArgument, NotFound
+from ...common.errors import InvalidArgument, NotFound, PermissionDenied
+from ...protocol.access import ADMIN, PUSH
 from ...protocol.queue_options import QUEUE
 from ...protocol.users.addresses import ADDRESS_FILE, Address, Token
 from ..common import output
@@ -31,6 +32,10 @@ USER_COLUMNS = ("name", "roles", "disabled")
 ROLE_COLUMNS = ("name", "grants", "built_in")
 TOKEN_COLUMNS = ("user", "name", "scope", "created", "expires", "issuer", "fingerprint")
 FIRST_TOKEN = "first"  # The name of a new user's token when passwords are disabled.
+UNCONFINED = (
+    "this token belongs to an admin, so the commands that it submits to `penstock up --allow-commands` run unconfined "
+    "and can act as admin, whatever its scope. To prevent that, create it for another user with --of USER"
+)
 POLL_S = 0.05  # Seconds between checks whether a new cluster has formed.
 
 name_argument = click.argument("name")
@@ -476,7 +481,11 @@ def add_token(
       penstock token add rescue --of admin --config /etc/penstock/daemon.toml
     """
     with _for_tokens(options, owner, config, data) as client:
+        # This is looked up first, so that an error cannot lose the token, which is printed only once.
+        exceeds_scope = _is_narrow_push_scope(scope) and _belongs_to_admin(client, owner)
         text = client.users.add_token(name, scope or None, ttl, owner)
+    if exceeds_scope:
+        output.warn(UNCONFINED, options.json)
     if config is not None or data is not None:
         # Put the broker's advertised address in the token. The address that this command connected to, such as 0.0.0.0,
         # may not work from other machines.
@@ -486,6 +495,22 @@ def add_token(
         output.print_json({"name": name, "token": text})
     else:
         output.print_line(text)
+
+
+def _is_narrow_push_scope(scope: Sequence[str]) -> bool:
+    """Return whether a scope allows submitting jobs, but withholds the rights of an admin."""
+    rights = {text.partition(":")[0] for text in scope}
+    return PUSH in rights and ADMIN not in rights
+
+
+def _belongs_to_admin(client: Client, owner: str | None) -> bool:
+    identity = client.whoami()
+    if owner is None or owner == identity.user:
+        return ADMIN in identity.roles
+    try:
+        return ADMIN in client.users.get(owner).roles
+    except PermissionDenied:  # The broker then refuses the token too, with a better explanation.
+        return False
 
 
 def _for_tokens(options: Options, owner: str | None, config: str | None, data: str | None) -> Any:

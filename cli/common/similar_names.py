@@ -9,7 +9,7 @@ from typing import Final
 import click
 
 from ...common.errors import NotFound, PenstockError
-from ...protocol.access import DEAD_SUFFIX
+from ...protocol.access import DEAD_SUFFIX, SCOPE_WORDS
 from ...protocol.headers import COMMAND, FUNCTION
 from ...protocol.refusal_texts import QUEUE_OR_TOPIC, parse_missing
 
@@ -33,6 +33,8 @@ def corrected(error: NotFound, context: click.Context) -> NotFound:
     kinds = KINDS.get(group, ["queue", "topic"]) if noun == QUEUE_OR_TOPIC else [noun]
     message = f"there is no {' or '.join(kinds)} {name!r}"
     hint = f"see {' and '.join(f'`penstock {kind} list`' for kind in kinds)}"
+    if error.hint.startswith(SCOPE_WORDS):
+        hint = f"{error.hint}; {hint}"
     try:
         names = _names(context, kinds)
     except PenstockError:

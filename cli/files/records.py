@@ -18,7 +18,7 @@ from ...client.connection.steps import Steps
 from ...client.session.request import Request
 from ...common.errors import AlreadyExists, InvalidArgument, PenstockError, PermissionDenied, shown
 from ...protocol import values, wire
-from ...protocol.access import ADMIN
+from ...protocol.access import ADMIN, EVERYTHING
 from ...protocol.incarnations import INCARNATION, INCARNATIONS_REVISION
 from ...protocol.kinds import Name
 from ...protocol.limits import ARRAY_RANGES_MAX, CANCEL_MAX, RESTORED_MAX
@@ -76,7 +76,8 @@ class Importer:
         who = self._client.whoami()
         if who.user and not all(ADMIN in grants for grants in (who.grants, who.scope) if grants is not None):
             # Only admins may import. Check that now, before anything is created.
-            raise PermissionDenied(f"{who.user} may not import", "ask an admin to run the import")
+            hint = who._explain_denial(ADMIN, EVERYTHING, "ask an admin to run the import")
+            raise PermissionDenied(f"{who.user} may not import", hint)
         try:
             self._import(self._lines(self._counted(lines)))
         except PenstockError:

@@ -13,6 +13,7 @@ from ..common.json_text import parse_json
 from ..common.message_flags import message_flags
 from ..common.options import Command, Options, complete_names
 from .idle import explain_if_idle, queued
+from .search import note_reading_limit
 from .submit import arguments_for, pool_flags, spec_of, task_of, task_options
 
 queue_argument = click.argument("queue", shell_complete=complete_names("queue"))
@@ -72,6 +73,8 @@ def drain(options: Options, queue: str) -> int:
     with options.connect() as client:
         with explain_if_idle(client, lambda: queued(client, queue), options):
             outcomes = client.drain(queue, timeout=options.timeout)
+        if not outcomes:
+            note_reading_limit(client, queue, options.json)
         for outcome in outcomes:
             error = outcome.error
             if error is not None:

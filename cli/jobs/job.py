@@ -26,7 +26,7 @@ from .results import COLUMNS as OUTCOME_COLUMNS
 from .results import note_first_error, note_mixed_code, note_pickles, note_retries, outcomes_of, row_of, wait_for
 from .retry import retry
 from .run import run
-from .search import ids_or_queue, list_jobs, searched_queue, times_of
+from .search import ids_or_queue, list_jobs, note_reading_limit, searched_queue, times_of
 from .show import show_job, show_log
 from .stats import stats, timeline
 from .submit import submit
@@ -238,6 +238,8 @@ def cancel(options: Options, /, ids: tuple[str, ...], is_all: bool, **wanted: An
         if queue is not None:
             found = client.jobs(queue, status="unfinished", **wanted)
             output.one({"queue": queue, "cancelled": found.cancel(), **times_of(wanted)}, options.json)
+            if not found:
+                note_reading_limit(client, queue, options.json)
             return OK
 
         def cancel_one(id: str) -> dict[str, Any]:
@@ -269,6 +271,8 @@ def forget(options: Options, /, ids: tuple[str, ...], is_all: bool, **wanted: An
         if queue is not None:
             found = client.jobs(queue, status="ended", **wanted)
             output.one({"queue": queue, "forgotten": found.forget(), **times_of(wanted)}, options.json)
+            if not found:
+                note_reading_limit(client, queue, options.json)
             return OK
         return for_each(options, ids, lambda id: {"id": id, "forgotten": client.job_array(id).forget()})
 
@@ -289,6 +293,10 @@ def explain(options: Options, id: str) -> None:
         if "/" not in id:
             oldest = client.search_jobs(id, status="queued", newest=False, limit=1).jobs
             if not oldest:
+                from .rights import describe_reading_limit  # Imported late to keep startup fast.
+
+                if limit := describe_reading_limit(client, id):
+                    raise NotFound(f"no job of yours in {id} waits for a consumer", limit)
                 raise NotFound(f"no job of {id} waits for a consumer", f"see all of them: penstock job list {id}")
             id = oldest[0].id
             output.note(f"{id} is the oldest job that waits.")

@@ -11,7 +11,7 @@ from ..common import output
 from ..common.exit_codes import OK
 from ..common.options import Command, Options, duration
 from .each import for_each
-from .search import dead_of_queue, ids_or_queue, searched_queue, times_of
+from .search import dead_of_queue, ids_or_queue, note_reading_limit, searched_queue, times_of
 
 if TYPE_CHECKING:
     from ...client import Client, JobArray
@@ -82,6 +82,8 @@ def retry(
                 again = _found(client, queue, statuses, limit, wanted).retry(fresh=fresh, status=statuses, **needs)
             row = {"queue": queue, "retried": len(again), "retried_as": again.id or None}
             output.one(row | times_of(wanted), options.json)
+            if not again:
+                note_reading_limit(client, queue, options.json)
             return OK
 
         def retry_one(id: str) -> dict[str, Any]:

@@ -99,6 +99,14 @@ def searched_queue(ids: Sequence[str], is_all: bool, wanted: Mapping[str, Any]) 
     return queues[0]
 
 
+def note_reading_limit(client: Client, queue: str | None, as_json: bool) -> None:
+    """Say after a search without matches that the user's rights may be the cause. JSON output gets no note."""
+    from .rights import describe_reading_limit  # Imported late to keep startup fast.
+
+    if not as_json and (limit := describe_reading_limit(client, queue)):
+        output.note(f"no job was found, but {limit}")
+
+
 def times_of(wanted: Mapping[str, Any]) -> dict[str, int]:
     """Return --since and --until as timestamps, so that the output shows how they were interpreted."""
     return {f"{name}_ms": moment_ms(wanted[name], name) for name in ("since", "until") if wanted.get(name) is not None}
@@ -167,6 +175,8 @@ def list_jobs(
         output.rows(counted(), COLUMNS if sort is None else SORTED_COLUMNS, options.json, spare=SPARE)
         if not found and wanted["status"] == JobStatus.FAILED and any(find(1, wanted | {"status": JobStatus.DEAD})):
             output.note("no job is waiting for a retry, but some have failed for good: list them with --status dead")
+        elif not found:
+            note_reading_limit(client, queue, options.json)
     if found > limit:
         output.note(f"there are more jobs than these {limit}: list them with --limit, such as --limit {10 * limit}")
 

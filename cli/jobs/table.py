@@ -24,27 +24,23 @@ STDOUT = "-"
 def named_jobs(client: Client, id: str, latest: bool) -> JobArray:
     """Return the jobs of an array or of a whole queue. With `latest`, a retry takes its original's place."""
     from ...client.types.job_ids import array_id, spans_of  # Imported late to keep startup fast.
+    from .rights import describe_reading_limit
 
     if "/" in id:
         return client.job_array(id).latest() if latest else client.job_array(id)
     submitted, jobs = client.describe(id).next, client.jobs(id)
+    limit = describe_reading_limit(client, id) if len(jobs) < submitted else ""
+    if not jobs and limit:
+        raise NotFound(f"queue {id} has no jobs of yours to save", limit)
     if not jobs:
         raise NotFound(f"queue {id} has no jobs to save", "a queue keeps finished jobs for its --result-ttl")
-    if len(jobs) < submitted and not _may_read_all(client, id):
-        output.note("warning: you may read only your own jobs, so only those get a row, as long as they are kept")
+    if limit:
+        output.note(f"warning: {limit}, so only those get a row, as long as they are kept")
     elif len(jobs) < submitted:
         output.note(f"warning: {submitted - len(jobs):,} of the queue's jobs are no longer kept, and get no row")
     if not latest:
         return jobs
     return client.job_array(array_id(id, spans_of([*dict.fromkeys(jobs.latest()._all_offsets())])))
-
-
-def _may_read_all(client: Client, queue: str) -> bool:
-    from ...protocol.access import MANAGE, PULL, READ, Grant, rights_on  # Imported late to keep startup fast.
-
-    who = client.whoami()
-    limits = [it for it in (who.grants, who.scope) if it is not None] if who.user else []
-    return all(rights_on(queue, map(Grant.parse, grants)) & {READ, PULL, MANAGE} for grants in limits)
 
 
 def save_csv(jobs: JobArray, target: str) -> int:

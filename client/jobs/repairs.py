@@ -22,6 +22,7 @@ from ..connection.queue_ref import QueueRef
 from ..connection.steps import AllOf, Steps
 from ..session.request import Request
 from ..types.job_ids import Span, array_id, parse_id, spans_of
+from ..types.users import Identity
 from .reruns import log, rerun
 from .retries import AT_ONCE, retry_jobs
 
@@ -127,9 +128,10 @@ class Repair:
     def _check(self, job: Job, info: Mapping[str, Any]) -> None:
         id = f"{job[0]}/{job[1]}"
         if not self._may_retry(job[0], info["user"]):
-            raise PermissionDenied(
-                f"job {id} has to run again, and you may not retry it", f"{_UNCHANGED}; ask its owner"
-            )
+            identity = Identity.from_body(self._caller)
+            right = PUSH if info["user"] == identity.user else MANAGE
+            hint = identity._explain_denial(right, job[0], "ask its owner")
+            raise PermissionDenied(f"job {id} has to run again, and you may not retry it", f"{_UNCHANGED}; {hint}")
         if info["size"] is None:
             raise InvalidArgument(
                 f"job {id} has to run again, but its arguments are no longer kept",
@@ -165,9 +167,10 @@ def _failed(parents: Range, chosen: Container[Job]) -> Steps[tuple[list[Job], li
             others = [it for it in body["ranges"] if it[2] != JobStatus.DONE and it[2] not in UNFINISHED]
             offsets += [offset for first, some, *_ in others for offset in range(first, first + some)]
             at = body["next"]
-    except PermissionDenied:
+    except PermissionDenied as error:
         id = array_id(queue, [parents[1:]])
-        raise PermissionDenied(f"the jobs need {id}, which you may not read", f"{_UNCHANGED}; ask its owner") from None
+        hint = f"{_UNCHANGED}; ask its owner, or get the right: {error.hint}"
+        raise PermissionDenied(f"the jobs need {id}, which you may not read", hint) from None
     while some := offsets[-AT_ONCE:]:
         del offsets[-AT_ONCE:]
         for info in (yield Request("job_status", {"queue": queue, "offsets": some})).body["jobs"]:

@@ -156,6 +156,13 @@ class Identity:
     scope: tuple[str, ...] | None
     expires_ms: int | None
 
+    def _explain_denial(self, right: str, name: str, remedy: str) -> str:
+        """Return the hint for a lack of this right. It names the token's scope if `remedy` alone cannot help."""
+        from ...protocol.access import Grant, explain_denial  # Imported late to keep startup fast.
+
+        scope = None if self.scope is None else tuple(map(Grant.parse, self.scope))
+        return explain_denial(map(Grant.parse, self.grants), scope, [right], name, remedy)
+
     @classmethod
     def from_body(cls, body: Mapping[str, Any]) -> Identity:
         """Build an instance from the broker's reply. For internal use."""

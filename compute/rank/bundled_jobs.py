@@ -96,7 +96,7 @@ class BundledJobs:
             bundle = fetch_bundle(running.origin, reference, running.first_metadata)
         except PermissionDenied as error:
             raise InvalidArgument(
-                f"the pool cannot read the bundle of this job: {error.message}",
+                f"the pool cannot read the bundle of this job: {error}",
                 f"give the pool the right pull:{reference.queue}, or submit the job again to the pool's queue",
             ) from error
         cache = self._settings.cache_of(reference.digest)

@@ -124,7 +124,7 @@ class HandlerService:
                 commands = f"`penstock queue create {name}` or `penstock topic create {name}`"
                 return f"{name} does not exist: start its reader, or run {commands}"
             except PermissionDenied as error:
-                return error.message
+                return str(error)
         return ""
 
     def _begin(self, stop_consumer: Callable[[], object]) -> None:

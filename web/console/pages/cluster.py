@@ -10,6 +10,7 @@ from ....client.alerts import LOW_ROOM
 from ....client.types.cluster_info import ClusterInfo
 from ....client.types.histogram import Histogram
 from ....common.errors import PenstockError, PermissionDenied
+from ....protocol.access import EVERYTHING, SEE
 from ..page import Done, action, confirm, page
 from ..view import View
 from .overview import cluster_of
@@ -19,7 +20,8 @@ from .overview import cluster_of
 async def cluster(view: View) -> dict[str, Any]:
     info = await cluster_of(view)
     if info is None:
-        raise PermissionDenied("you may not see the nodes", "ask an admin for the role monitor")
+        hint = view.identity._explain_denial(SEE, EVERYTHING, "ask an admin for the role monitor")
+        raise PermissionDenied("you may not see the nodes", hint)
     status = await view.sampler.shared("status", view.client.status)
     commits = Histogram.from_body(status["commit_seconds"]) if "commit_seconds" in status else None
     return {"info": info, "status": status, "commits": commits, "verdict": _verdict(info), "low_room": LOW_ROOM}
