@@ -28,6 +28,7 @@ POOLS: Final = ("up", "pool start")
 RUN: Final = ("job run",)
 MAPS: Final = ("Executor.map", "Executor.starmap")
 EXECUTORS: Final = ("Executor", "Executor.local", "Executor.cluster", "Executor.options")
+SUBMITTERS: Final = ("Task.options", "Client.submit", "Client.submit_many", "Client.submit_commands", "Client.map")
 CLUSTER: Final = ("Executor.cluster",)
 CONSUMERS: Final = ("Client.consumer",)
 READERS: Final = (*CONSUMERS, "handler")
@@ -45,6 +46,7 @@ ADD_SCHEDULE: Final = 'client.schedules.add(NAME, task, {...}, cron="0 6 * * *")
 TABLES: Final = "penstock.results(DIRECTORY) for Executor.local(DIRECTORY)"
 HANDLER: Final = '@penstock.handler("QUEUE"), or @penstock.handler("TOPIC", group="GROUP")'
 CHAIN: Final = "second.enqueue(job), with the first job as an argument, or second.options(after=job) to only wait"
+MPI_COMMAND: Final = "--cores N -- mpiexec -n N COMMAND"
 NEW_CLUSTER: Final = (
     "to set up a cluster, run `penstock up --host NAME` on the first host, and `penstock up --join -` on the others. "
     "`penstock init DIR --nodes HOST1,HOST2,HOST3` writes configuration files instead"
@@ -57,11 +59,17 @@ RESUMED_TABLE: Final = "after --local --resume DIRECTORY, `penstock study result
 OPTIONS: Final = (
     # GNU parallel, xargs and Slurm.
     Translation(f"{WORKERS} -P", "", "use --local -j N, or start the pool with `penstock up --ranks N`", RUN),
-    Translation("ranks ntasks np -n", "", "a command starts its own ranks: --cores N -- mpiexec -n N COMMAND", RUN),
+    Translation("ranks ntasks np", "", f"a command starts its own ranks: {MPI_COMMAND}", RUN),
+    Translation("-n -N -X max_args nodes", "",
+                f"a job has one name of the list and one host; for MPI: {MPI_COMMAND}", RUN),
+    Translation("pipe pipepart", "", "split the input into files first, and list them after :::", RUN),
+    Translation("line_buffer lb ungroup -u", "", "`penstock job log ID --follow` shows the output as it comes", RUN),
+    Translation("-p", "queue", calls=RUN),
     Translation("joblog results", "", f"a table of the jobs comes from {JOB_TABLE}, or {RESUMED_TABLE}", RUN),
     Translation("resume_failed", "", "use --local --resume DIRECTORY, which runs what has not succeeded", RUN),
     Translation("retry_failed", "", "use `penstock job retry ID`, or repeat a run that has --resume", RUN),
-    Translation("progress bar eta", "", "--wait and --local show the progress if the output is a terminal", RUN),
+    Translation("progress bar eta", "",
+                "--wait shows the progress on a terminal, and --local prints the outputs as they arrive", RUN),
     Translation("tag tagstring", "",
                 f"a table has each command and its output: {JOB_TABLE}, or {RESUMED_TABLE}", RUN),
     Translation("keep_order -k", "wait", "which prints the outputs in the order of the jobs", RUN),
@@ -84,10 +92,11 @@ OPTIONS: Final = (
     Translation("job_extra_directives slurm_additional_parameters", "options", calls=CLUSTER),
     Translation("job_script_prologue", "setup", calls=CLUSTER),
     # Workers.
-    Translation(f"{WORKERS} -n -j -c -w np", "ranks", calls=POOLS),
+    Translation(f"{WORKERS} -n -j -c -w np nthreads", "ranks", calls=POOLS),
     Translation(WORKERS, "max_workers"),
     Translation(WORKERS, "node_ranks"),
     Translation(WORKERS, "", "write Executor.local(max_workers=N), or start the pool with --ranks N", EXECUTORS + MAPS),
+    Translation(WORKERS, "", "start the pool with --ranks N", SUBMITTERS),
     Translation(f"{WORKERS} threads", "concurrency", calls=("handler",)),
     Translation("nprocs nproc np ntasks n_ranks num_ranks mpi", "ranks", "for a task that runs on MPI ranks"),
     Translation(WORKERS, "", "start the pool with --ranks N; concurrency=N runs N jobs in each process", ("task",)),
@@ -113,11 +122,18 @@ OPTIONS: Final = (
     Translation("batch_size max_batch_size max_batch batched flush_every", "batch"),
     Translation("batch_size chunk_size", "chunksize"),
     Translation("rate_limit", "rate"),
-    Translation("num_cpus cpus ncpus cpu cpus_per_task threads -c", "cores"),
+    Translation("num_cpus cpus ncpus cpu cpus_per_task threads threads_per_worker -c", "cores"),
     Translation("num_gpus ngpus gpu gres", "gpus"),
     Translation("mem memory_limit", "memory"),
     Translation("resources", "cores", "or gpus or memory"),
     Translation("cache pure memoize", "reuse"),
+    Translation("countdown delay", "", "give it for each job: task.options(delay=...).enqueue(...)", ("task",)),
+    Translation("eta due", "", "give it for each job: task.options(due=...).enqueue(...)", ("task",)),
+    Translation("expires ttl", "", "give it for each job: task.options(ttl=...).enqueue(...)", ("task",)),
+    Translation("depends_on after", "", "give it for each job: task.options(after=job).enqueue(...)", ("task",)),
+    Translation("ignore_result result_expires result_ttl", "", "the queue's result_ttl says how long results are kept"),
+    Translation("queue", "", "give the queue to the task: @penstock.task(queue=...)", ("Task.options",)),
+    Translation("shell", "", 'give a shell as the command: ["sh", "-c", LINE]', ("Client.submit_command",)),
     Translation("bind", "", "call penstock.current_job() in the task", ("task",)),
     Translation("acks_late", "", "leave it out, because a job always runs again if its pool dies", ("task",)),
     Translation("crontab schedule", "cron"),
@@ -134,6 +150,9 @@ OPTIONS: Final = (
     ),
     Translation("verbose progress_bar tqdm", "progress"),
     Translation("verbose progress", "", "write executor.map(..., progress=True)", EXECUTORS),
+    Translation("return_exceptions", "", "use client.submit_many(...).outcomes()", ("Client.map",)),
+    Translation("chunksize batch_size", "", "write executor.map(..., chunksize=N)", (*EXECUTORS, "Client.map")),
+    Translation("backend prefer", "", "leave it out, because calls always run in worker processes", EXECUTORS),
     Translation("return_as ordered", "unordered"),
     Translation("pre_dispatch", "buffersize"),
     Translation("cache_dir cachedir location", "directory"),
@@ -142,6 +161,8 @@ OPTIONS: Final = (
     Translation("type schema model", "", "annotate the first parameter of the function", ("handler",)),
     Translation("queue topic source", "", 'give the name first, as in @penstock.handler("orders")', ("handler",)),
     Translation("topic topics", "queue", "which can also name a topic"),
+    Translation("topic topics", "", "give the name of the topic as the first argument", CONSUMERS + PRODUCERS),
+    Translation("topic queue routing_key", "", "name the destination in client.producer(NAME)", ("Producer.send",)),
     Translation("group_id consumer_group", "group"),
     Translation("auto_offset_reset offset", "start", calls=CONSUMERS),
     Translation("output publish_to reply_to to sink", "send_to"),
@@ -185,6 +206,7 @@ ATTRIBUTES: Final = {
         "subscriber subscribe consumer listener on_message agent": HANDLER,
         "remote shared_task delayed actor job": "@penstock.task, and then task.enqueue(...)",
         "Celery Redis BlockingConnection Connection init": "client = penstock.connect()",
+        "Queue": "client = penstock.connect(), and then client.create_queue(name)",
         "KafkaProducer KafkaConsumer": "penstock.connect().producer(name), or .consumer(name)",
         "Parallel Pool ProcessPoolExecutor LocalCluster": "penstock.Executor.local(max_workers=N).map(function, items)",
         "MPIPoolExecutor": "penstock.Executor()",
@@ -266,6 +288,7 @@ ATTRIBUTES: Final = {
     "Message": {
         "value data payload": "message.json(), or message.body for the bytes",
         "nak": "message.nack()",
+        "topic": "message.queue",
         "redelivered": "message.attempt > 1",
     },
     "Producer": {"publish produce": "producer.send(body) or producer.send_json(value)"},

@@ -321,11 +321,6 @@ class Command(click.Command):
                 raise
             raise click.UsageError(f"{error.format_message().rstrip('.')}. {hint}", ctx) from error
         check_order(self, ctx)
-        if ctx.command_path == "penstock job run" and not ctx.resilient_parsing:
-            from .swallowed_words import list_misread_options  # Imported late to keep startup fast.
-
-            for warning in list_misread_options(ctx):
-                warn(warning, ctx.params["json"] or (ctx.obj or Options()).json)
         for warning in () if ctx.resilient_parsing else settle_repeats(ctx, words):
             warn(warning, ctx.params["json"] or (ctx.obj or Options()).json)
         return rest

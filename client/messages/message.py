@@ -28,7 +28,7 @@ def _import_from_json() -> Callable[[Any, Any], Any]:
     return from_json
 
 
-@correct_guesses("Message", "value data payload nak redelivered")
+@correct_guesses("Message", "value data payload topic nak redelivered")
 class BaseMessage:
     """The body and properties that all message classes share."""
 
