@@ -10,12 +10,14 @@ import inspect
 import re
 from collections.abc import Callable, Collection, Container, Iterable
 from functools import wraps
-from typing import Any, NoReturn, TypeVar, cast
+from typing import Any, Final, NoReturn, TypeVar, cast
 
 from ...common.errors import InvalidArgument
 
 C = TypeVar("C", bound=type)
 F = TypeVar("F", bound=Callable[..., Any])
+
+PROBED: Final = ("func", "module_path")  # Penstock itself looks for these attributes of tasks, which may be missing.
 
 
 def list_options(function: Callable[..., Any]) -> list[str]:
@@ -70,7 +72,7 @@ def _add_hint(error: TypeError, function: Callable[..., Any], keywords: Iterable
 
 def suggest_attribute(owner: str, name: str) -> str:
     """Return the end of the message for a missing attribute, or "". `owner` is a key of the table of attributes."""
-    if name.startswith("_"):  # Pickling, copying and mocks look for such names all the time.
+    if name.startswith("_") or name in PROBED:  # Pickling, copying and mocks look for private names all the time.
         return ""
     from ...protocol.option_hints import translate_attribute
 

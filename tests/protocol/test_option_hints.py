@@ -361,9 +361,11 @@ def test_a_correct_program_does_not_load_the_table():
         from penstock.testing import Broker
         with Broker() as broker, broker.connect() as client:
             client.create_queue("a", max_failures=2)
+            penstock.on_enqueue(lambda job: None)
             penstock.task(name="a")(lambda x: x).options(priority=1).submit(client, 1)
             assert run(["--endpoint", broker.endpoints[0], "job", "run", "--", "true"]) == 0
         with penstock.Executor.local(max_workers=1) as executor:
+            assert [*executor.map(penstock.task(name="b")(lambda x: x), [1], progress=True)] == [1]
             assert executor.submit(round, 1.5, ndigits=0).result() == 2
         assert "penstock.protocol.option_hints" not in sys.modules
     """
