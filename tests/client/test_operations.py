@@ -127,7 +127,8 @@ def test_many_jobs_are_cancelled_some_thousands_at_a_time() -> None:
 def test_one_job_of_an_array_that_has_ended_is_no_error() -> None:
     gone = InvalidArgument("job jobs/7 has ended already (done)")
     assert play(operations.cancel_jobs("jobs", [(7, 1), (9, 1)]), gone, {"cancelled": 1})[0] == 1
-    assert play(retries.retry_jobs("jobs", [(7, 1)]), gone, gone)[0] == []
+    queue_still_exists = {"jobs": []}
+    assert play(retries.retry_jobs("jobs", [(7, 1)]), gone, gone, queue_still_exists)[0] == []
 
 
 def test_dead_jobs_are_retried_until_there_are_no_more_or_enough() -> None:
