@@ -5,14 +5,15 @@ from __future__ import annotations
 import sys
 import time
 from collections.abc import Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from ...common.errors import InvalidArgument, NotFound, PermissionDenied
-from ...protocol.access import ADMIN, PUSH
+from ...common.errors import InvalidArgument, NotFound, PermissionDenied, ProtocolError
+from ...protocol.access import ADMIN, PUSH, Grant
+from ...protocol.headers import COMMAND
 from ...protocol.queue_options import QUEUE
 from ...protocol.users.addresses import ADDRESS_FILE, Address, Token
 from ..common import output
@@ -33,7 +34,7 @@ ROLE_COLUMNS = ("name", "grants", "built_in")
 TOKEN_COLUMNS = ("user", "name", "scope", "created", "expires", "issuer", "fingerprint")
 FIRST_TOKEN = "first"  # The name of a new user's token when passwords are disabled.
 UNCONFINED = (
-    "this token belongs to an admin, so the commands that it submits to `penstock up --allow-commands` run unconfined "
+    "this token belongs to an admin. If `penstock up --allow-commands` runs its commands, they are unconfined "
     "and can act as admin, whatever its scope. To prevent that, create it for another user with --of USER"
 )
 POLL_S = 0.05  # Seconds between checks whether a new cluster has formed.
@@ -482,7 +483,9 @@ def add_token(
     """
     with _for_tokens(options, owner, config, data) as client:
         # This is looked up first, so that an error cannot lose the token, which is printed only once.
-        exceeds_scope = _is_narrow_push_scope(scope) and _belongs_to_admin(client, owner)
+        exceeds_scope = (
+            _is_narrow_push_scope(scope) and _belongs_to_admin(client, owner) and _may_start_commands(client, scope)
+        )
         text = client.users.add_token(name, scope or None, ttl, owner)
     if exceeds_scope:
         output.warn(UNCONFINED, options.json)
@@ -501,6 +504,19 @@ def _is_narrow_push_scope(scope: Sequence[str]) -> bool:
     """Return whether a scope allows submitting jobs, but withholds the rights of an admin."""
     rights = {text.partition(":")[0] for text in scope}
     return PUSH in rights and ADMIN not in rights
+
+
+def _may_start_commands(client: Client, scope: Sequence[str]) -> bool:
+    """Return whether a scope allows pushing to the usual queue of commands, or to one whose pools run commands now."""
+    from ...client.connection.operations import pool_offers  # Imported late to keep startup fast.
+    from ...client.jobs.commands import COMMANDS_QUEUE
+
+    queues = {COMMANDS_QUEUE}
+    with suppress(PermissionDenied, ProtocolError):  # The pools may be hidden, or the broker too old to list them.
+        queues |= {queue for offer in client._run(pool_offers()) for queue, task in offer.runs if task == COMMAND}
+
+    grants = [Grant.parse(text) for text in scope if text.partition(":")[0] == PUSH]
+    return any(grant.covers(queue) for grant in grants for queue in queues)
 
 
 def _belongs_to_admin(client: Client, owner: str | None) -> bool:

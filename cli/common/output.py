@@ -127,6 +127,25 @@ def warn(text: str, as_json: bool) -> None:
     note(json.dumps({"warning": text}) if as_json else f"warning: {text}")
 
 
+@contextmanager
+def showing_warnings(logger_name: str, as_json: bool) -> Iterator[None]:
+    """Print the warnings of one of the client's loggers in the style of the command line."""
+    import logging  # Imported late to keep startup fast.
+
+    def show(record: logging.LogRecord) -> bool:
+        if record.levelno != logging.WARNING:
+            return True
+        warn(record.getMessage(), as_json)
+        return False
+
+    log = logging.getLogger(logger_name)
+    log.addFilter(show)
+    try:
+        yield
+    finally:
+        log.removeFilter(show)
+
+
 def rows(
     items: Iterable[Row], columns: Sequence[str], as_json: bool, title: str = "", shown: Sequence[str] | None = None,
     spare: Sequence[str] | None = None,

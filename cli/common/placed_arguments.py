@@ -91,11 +91,15 @@ def option_hint(error: click.NoSuchOption) -> str:
 
     if error.ctx is None:
         return ""
-    known = {name for each in error.ctx.command.params for name in each.opts}
+    known = {name for each in error.ctx.command.params if isinstance(each, click.Option) for name in each.opts}
     if error.option_name in VERBOSE:
         return f"--json prints all details, and `{error.ctx.command_path} --help` explains the command"
     if advice := translate_option(error.option_name, name_command(error.ctx), known):
         return f"{advice}; see {error.ctx.command_path} --help"
+    for name in (each.opts[0] for each in error.ctx.command.params if isinstance(each, click.Argument)):
+        if translate_option(error.option_name, name_command(error.ctx), [name]):
+            form = " ".join([error.ctx.command_path, *usage(error.ctx.command)])
+            return f"give {name.upper()} as an argument, without {error.option_name}: `{form}`"
     if not error.possibilities and any(each.name == "arguments" for each in error.ctx.command.params):
         example = f'{{"{error.option_name.lstrip("-")}": 3}}'
         return f"give a task's arguments as JSON, such as '{example}', or see {error.ctx.command_path} --help"

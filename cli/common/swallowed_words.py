@@ -41,8 +41,8 @@ def list_misread_options(ctx: click.Context) -> Iterator[str]:
 
         yield f"--ranks makes the job fail, because {translate_option('--ranks', 'job run', ())}"
     has_typed_timeout = ctx.get_parameter_source("timeout") is click.core.ParameterSource.COMMANDLINE
-    limits_a_wait = values["wait"] and not values["local"]
-    if has_typed_timeout and not limits_a_wait and values["time_limit"] is None:
+    # Without --local, the option limits the wait for the broker.
+    if has_typed_timeout and values["local"] and values["time_limit"] is None:
         yield "--timeout does not stop a command that runs too long: use --time-limit for that"
 
 

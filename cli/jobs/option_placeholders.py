@@ -14,10 +14,11 @@ from difflib import get_close_matches
 from typing import Any, Final, NamedTuple
 
 from ...common.errors import InvalidArgument
-from .placeholders import OF_FILES, Warn, has_placeholder, placeholders_of_lists
+from .placeholders import NO_FORMATS, OF_FILES, Warn, find_formats, has_placeholder, placeholders_of_lists
 
 # The first alternative only skips double braces.
 PLACEHOLDER: Final = re.compile(r"\{\{[^{}]*\}\}|(?<!\$)\{([^{}]*)\}")
+FILE_NAME: Final = re.compile(r"[\w./~+-]*")
 
 
 class Variable(NamedTuple):
@@ -51,14 +52,16 @@ class OptionTemplates:
         if self._used_names is not None and (uneven := used_names ^ self._used_names):
             raise InvalidArgument(
                 f"line {line}: only some rows have the column {min(uneven)!r}, which --env or --cwd uses",
-                "give every row a value for it",
+                "give every row a value for it; to keep the braces, export the variable and use --env NAME",
             )
         self._used_names = used_names
 
         choices = ", ".join(f"{{{name}}}" for name in [*names][:30])
         for option, template in self._templates:
-            for name in _find_names(template):
-                if name not in names and _is_mistake(name, template, names):
+            for name in (name for name in _find_names(template) if name not in names):
+                if find_formats([f"{{{name}}}"], names):
+                    self._warn_once(f"{{{name}}} in {option} is passed as it is: {NO_FORMATS}")
+                elif _is_gap_in_path(name, option, template) or _is_mistake(name, template, names):
                     self._warn_once(f"{{{name}}} in {option} is passed as it is; you can use {choices}")
         return bool(used_names)
 
@@ -70,7 +73,8 @@ class OptionTemplates:
             for name in _find_names(template):
                 text = f"{{{name}}}"
                 is_of_list = OF_FILES.fullmatch(text) and (not name.isdecimal() or has_placeholder([template]))
-                if is_of_list or name == "index":
+                is_index = name == "index" or find_formats([text], ["index"])
+                if is_of_list or is_index or _is_gap_in_path(name, option, template):
                     self._warn_once(
                         f"{text} in {option} is passed as it is: a list fills in only the command, "
                         "whereas --array and --from fill in --env and --cwd too"
@@ -119,6 +123,18 @@ def _find_names(template: str) -> Iterator[str]:
 
 def _fill(template: str, values: Mapping[str, str]) -> str:
     return PLACEHOLDER.sub(lambda match: values.get(match[1], match[0]), template)
+
+
+def _is_gap_in_path(name: str, option: str, template: str) -> bool:
+    """Return whether `name` is a word or nothing in a path, as in run_{i}.txt or run_{}.txt.
+
+    The templates of other programs have spaces or punctuation that file names rarely have.
+    """
+    word = re.split("[:!]", name)[0]
+    if option == "--cwd":
+        return bool(re.fullmatch(r"[\w -]*", word))
+    is_path = FILE_NAME.fullmatch(PLACEHOLDER.sub("", template)) and not _is_json(template)
+    return bool(is_path) and ": " not in name and (not word or word.isidentifier())
 
 
 def _is_mistake(name: str, template: str, names: Collection[str]) -> bool:

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 
 LOOK_S = 0.2
 AHEAD_MAX = 5_000  # The most jobs whose statuses are read at once.
+SIGNAL_MAX = 64  # The highest number of a signal on Linux.
 NOT_KEPT = "it was not kept, which needs `job run` with --wait or --keep-output, and a pool of 0.5.0 or later"
 CONFINEMENT_HINT = (
     "hint: the command was confined to protect the node's key, so it could not see the broker's data directory or "
@@ -93,7 +94,7 @@ class Outputs:
         error, result, is_whole = outcome.error, outcome.value, True
         if isinstance(error, CommandFailed):
             result = {"exit_code": error.exit_code, "stdout": error.stdout, "stderr": error.stderr}
-            self._has_confined_failure |= WAS_CONFINED in error.message
+            self._has_confined_failure |= outcome.status != JobStatus.CANCELLED and _has_exited_confined(error)
         if error is None and not (isinstance(result, dict) and result.keys() >= {"exit_code", "stdout", "stderr"}):
             raise InvalidArgument(f"job {outcome.id} is not a command", "leave out --output")
         is_long = result is not None and any(is_excerpt(result[stream]) for stream in ("stdout", "stderr"))
@@ -120,6 +121,12 @@ class Outputs:
             self._client.job(outcome.id).forget()
         self._printed, self._cancelled = self._printed + 1, self._cancelled + is_cancelled
         self._code = self._code or (OK if is_cancelled else _exit_code(error)) or (OK if is_whole else FAILED)
+
+
+def _has_exited_confined(error: CommandFailed) -> bool:
+    """Return whether a confined command failed by itself, and not because of a signal or its time limit."""
+    is_signalled = error.exit_code < 0 or SIGNALLED < error.exit_code <= SIGNALLED + SIGNAL_MAX
+    return not is_signalled and f"exit code {error.exit_code}{WAS_CONFINED}" in error.message
 
 
 def _print_stream(client: Client, id: str, stream: str, text: str) -> bool:

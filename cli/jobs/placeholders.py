@@ -22,6 +22,9 @@ NAME_BYTES: Final = 1 << 17  # The most bytes that Linux allows in one word of a
 OF_FILES: Final = re.compile(r"(?<!\$)\{([1-9]?)(|\.|/|//|/\.|#)\}")
 OF_COLUMNS: Final = re.compile(r"\{\{(\w+)\}\}|(?<!\$)\{([^{}]+)\}")
 UNKNOWN: Final = re.compile(r"(?<!\$)\{(%|-\d[./]*|\d?=.*=)\}")  # Only GNU parallel has these placeholders.
+# A name with a format, such as {seed:03d}. With a space after the colon, it is more likely an object of jq or YAML.
+FORMATTED: Final = re.compile(r"(?<![${])\{([^{}:!]+)(?:!|:(?! +[^\d ]))[^{}]*\}")
+NO_FORMATS: Final = "a placeholder cannot have a format"
 HIDDEN: Final = re.compile(r"(^|/)\.+[^/.]+\Z")
 CHANGES: Final[Mapping[str, Callable[[str], str]]] = {
     "": lambda path: path,
@@ -158,6 +161,11 @@ def placeholders_of_lists(words: Sequence[str]) -> list[str]:
     return [*dict.fromkeys(text for word in words for text in re.findall(pattern, word))]
 
 
+def find_formats(words: Sequence[str], names: Collection[str]) -> list[str]:
+    """Return the placeholders that add a format to one of these names, such as {seed:03d}."""
+    return [*dict.fromkeys(found[0] for word in words for found in FORMATTED.finditer(word) if found[1] in names)]
+
+
 def check_columns(words: Sequence[str], names: Collection[str], warn: Warn, needs_column: bool = True) -> None:
     """Raise InvalidArgument if the command misspells a column, would run a cell as code, or lacks a needed column."""
     used, has_script = {}, any(map(WITH_BRACES.search, words))
@@ -174,6 +182,8 @@ def check_columns(words: Sequence[str], names: Collection[str], warn: Warn, need
                     f"the command has {{{name}}}, but the columns are {', '.join(names)}",
                     f"correct the name, or write {{{{{name}}}}} to pass the braces to the command",
                 )
+            elif f"{{{name}}}" in find_formats([word], names):
+                warn(f"{{{name}}} is passed as it is: {NO_FORMATS}")
             elif name.rstrip("./") in names:
                 warn(f"{{{name}}} is passed as it is: a cell is always used whole, as in {{{name.rstrip('./')}}}")
             elif similar := get_close_matches(re.sub(r"\W", "_", name.strip().lower()), [*spelled], 1, 0.8):

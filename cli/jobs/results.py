@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
@@ -115,14 +114,7 @@ def note_pickles(result: object, options: Options) -> bool:
 
 def note_other_code(options: Options) -> None:
     """Print the warning about results of other code in the style of this command, until the command ends."""
-
-    def show(record: logging.LogRecord) -> bool:
-        output.warn(record.getMessage(), options.json)
-        return False
-
-    log = logging.getLogger("penstock.code")
-    log.addFilter(show)
-    click.get_current_context().call_on_close(lambda: log.removeFilter(show))
+    click.get_current_context().with_resource(output.showing_warnings("penstock.code", options.json))
 
 
 def wait_for(

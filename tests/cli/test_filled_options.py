@@ -37,6 +37,23 @@ def test_other_braces_stay_without_a_warning(jobs, variable, monkeypatch):
     assert (done.stdout, done.stderr) == ("s 7\n", "1 job would be submitted\n")
 
 
+@pytest.mark.parametrize("jobs", [ARRAY, TABLE])
+@pytest.mark.parametrize("text", ["{index: .id}", "${index:-0}", "{{index:03d}}", "{level:8}:{text!r}", "[0-9]{1,3}"])
+def test_the_syntax_of_another_program_is_not_taken_for_a_format(jobs, text):
+    done = dry_run("--env", f"A={text}", *jobs, "s", "{index}", text)
+    assert done.stderr == "1 job would be submitted\n"
+
+
+def test_a_template_that_collides_with_a_column_can_be_exported(monkeypatch):
+    table = '{"a": 1, "name": "x"}\n{"a": 2}\n'
+    with pytest.raises(InvalidArgument) as refusal:
+        dry_run("--env", "FMT={name}: {msg}", *TABLE, "s", "{a}", table=table)
+    assert "export the variable and use --env NAME" in refusal.value.hint
+
+    monkeypatch.setenv("FMT", "{name}: {msg}")
+    assert dry_run("--env", "FMT", *TABLE, "s", "{a}", table=table).stdout == "s 1\ns 2\n"
+
+
 def test_a_dry_run_shows_what_was_filled_in():
     done = dry_run(*TABLE, "--cwd", "runs/{my dir}", "--env", "A={my dir}", "--env", "SECRET=1", "./simulate")
     assert done.stdout == "cd 'runs/a b' && A='a b' ./simulate\n"
@@ -51,6 +68,16 @@ def test_a_dry_run_shows_what_was_filled_in():
         (["--env", "A={#}", *ARRAY, "s"], "{#} in --env A"),
         (["--env", "A=x{Index}", *TABLE, "s", "{index}"], "{Index} in --env A"),
         (["--env", "A={seed}", *TABLE, "s", "{index}"], "{seed} in --env A"),
+        (["--env", "A=run_{index:03d}.csv", *ARRAY, "s"], "{index:03d} in --env A"),
+        (["--env", "A=-n {my dir!r}", *TABLE, "s", "{index}"], "{my dir!r} in --env A"),
+        (["--env", "A=-n {index:03d}", "s", "{}", ":::", "a"], "{index:03d} in --env A"),
+        (["--env", "A=run_{sample}.txt", *TABLE, "s", "{index}"], "{sample} in --env A"),
+        (["--env", "A=run_{}.txt", *ARRAY, "s"], "{} in --env A"),
+        (["--cwd", "run_{i}", *ARRAY, "s"], "{i} in --cwd"),
+        (["--cwd", "{}", *ARRAY, "s"], "{} in --cwd"),
+        (["--cwd", "my run {i}", "s", "{}", ":::", "a"], "{i} in --cwd"),
+        ([*ARRAY, "s", "run_{index:03d}"], "{index:03d}"),
+        ([*TABLE, "s", "{index}", "{my dir:s}"], "{my dir:s}"),
     ],
 )
 def test_a_placeholder_that_stays_gets_one_warning(words, warning):

@@ -87,6 +87,9 @@ def test_a_schedule_outside_the_scope_looks_like_a_missing_one(tokens):
     ("name", "words", "warns"),
     [
         ("own", "--scope push:commands", True),
+        ("everywhere", "--scope push:*", True),
+        ("ordinary", "--scope push:study", False),
+        ("mixed", "--scope push:study --scope pull:commands", False),
         ("pool", "--scope pull:commands", False),
         ("whole", "", False),
         ("member", "--scope push:commands --of ana", False),

@@ -1,6 +1,7 @@
 """A member's command does not act as admin, or else the log and `health --all` name that member."""
 
 import os
+import shlex
 import subprocess
 import sys
 from contextlib import contextmanager
@@ -123,6 +124,12 @@ def test_a_failed_command_says_that_it_was_confined(tmp_path):
         command = [*PENSTOCK, "job", "run", "--wait", "--array", "1-2", "--", "false"]
         done = subprocess.run(command, env=variables, cwd=tmp_path, capture_output=True, text=True, timeout=WAIT_S)
         assert (done.returncode, done.stderr.count("confined")) == (1, 1), done
+
+        for words in "--time-limit 0.2s sleep 60", "sh -c 'kill -KILL $$'", "sh -c 'exit 137'":
+            command = [*PENSTOCK, "job", "run", "--wait", *shlex.split(words)]
+            done = subprocess.run(command, env=variables, cwd=tmp_path, capture_output=True, text=True, timeout=WAIT_S)
+            assert done.returncode > 128, done
+            assert "hint: the command was confined" not in done.stderr
 
 
 def test_a_command_in_a_confined_pool_says_so(tmp_path):

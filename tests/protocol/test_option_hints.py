@@ -3,6 +3,7 @@
 import asyncio
 import copy
 import inspect
+import json
 import pickle
 import re
 import shlex
@@ -137,6 +138,7 @@ COMMAND_GUESSES = [
     ("schedule add a --every 1m -- echo hi", """--task penstock.command --args '{"command": ["echo", "hi"]}'"""),
     ("schedule add a --queue b --every 1m -- ls -l", """--args '{"command": ["ls", "-l"]}'"""),
     ("schedule add a --command ls", "--task penstock.command"),
+    ("job list -q a", "give QUEUE as an argument"),
     ("job list --schedule a", "penstock schedule results NAME"),
     ("schedule history a", "penstock schedule results NAME"),
     ("job result a/1 --data", "use --csv instead"),
@@ -159,7 +161,8 @@ def test_a_guess_on_the_command_line_gets_the_right_name(capsys, line, advice):
     ("line", "advice"),
     [
         ("job run --ranks 2 --dry-run -- true", "mpiexec -n N"),
-        ("job run --timeout 60 --dry-run -- true", "use --time-limit"),
+        ("job run --timeout 60 --local --dry-run -- true", "use --time-limit"),
+        ("job run --timeout 60 --dry-run -- true", None),
         ("job run --timeout 60 --wait --dry-run -- true", None),
         ("job run --timeout 60 --time-limit 60 --dry-run -- true", None),
         ("schedule add a --queue mail --every 1d --replace -- ./backup.sh", '{"command": ["./backup.sh"]}'),
@@ -174,13 +177,37 @@ def test_a_guess_that_is_accepted_only_warns(names, capsys, line, advice):
 
 @pytest.mark.parametrize(
     ("text", "is_warned"),
-    [("{date}", True), ("in/{{ ds }}.csv", True), ("{date:%Y}", True), ("${date}", False), ("Dear {name}", False)],
+    [
+        ("{date}", True),
+        ("in/{{ ds }}.csv", True),
+        ("{date:%Y}", True),
+        ("tar -cf '{year}-{month}.tar' ${HOME}", True),
+        ("${date}", False),
+        ("Dear {name}", False),
+        ("{time} {level}", False),
+        ('print(f"It is {today}")', False),
+        ('print("{today}".format(today=1))', False),
+    ],
 )
 def test_a_time_placeholder_in_a_schedule_stays_with_a_warning(names, caplog, text, is_warned):
     schedules = names["client"].schedules
     schedules.add("report", "mail", {"day": text}, every="1d", replace=True)
     assert text.encode() in schedules.get("report").body
     assert ("current_job().due" in caplog.text) == is_warned
+
+
+@pytest.mark.parametrize("as_json", [False, True])
+def test_the_warning_of_a_time_placeholder_has_the_form_of_the_command_line(names, capsys, as_json):
+    line = """schedule add a --queue mail --every 1d --replace --args '{"days": ["{date}"], "log": "{level}"}'"""
+    assert run(["--endpoint", names["broker"].endpoints[0], *shlex.split(line), *["--json"] * as_json]) == 0
+    [warning] = [line for line in capsys.readouterr().err.splitlines() if "{date}" in line]
+    assert "warning" in json.loads(warning) if as_json else warning.startswith("warning: ")
+
+
+def test_a_body_that_starts_with_a_dash_is_not_taken_for_a_command(capsys):
+    error = read_usage_error("schedule add a --queue b --every 1m --priority x -- -5", capsys)
+    assert "--priority" in error
+    assert "to run a command" not in error
 
 
 @pytest.mark.slow
@@ -314,6 +341,8 @@ def test_an_option_of_gnu_parallel_gets_the_translation_of_the_manual(names, cap
     for options in option_lists:
         # The last option decides, except for --header, which Penstock has too.
         guess = re.split(r" (?=-)", options.removesuffix(" --header :"))[-1]
+        if guess.startswith("--timeout"):  # With a broker, this is an ordinary use of Penstock's own option.
+            guess += " --local"
         run(["--endpoint", names["broker"].endpoints[0], "job", "run", *shlex.split(guess), "--dry-run", "--", "true"])
         answer = capsys.readouterr().err
         assert "Did you mean" not in answer

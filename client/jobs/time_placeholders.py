@@ -1,0 +1,47 @@
+"""Finds what other schedulers would replace with a time, such as {date} or {{ ds }}, in the body of a schedule."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Any, Final
+
+from ...common.errors import ProtocolError
+from ...protocol.values import unpack
+
+# After a dollar sign, the name is a shell's variable.
+TIME: Final = re.compile(
+    r"(?i)(?<![${])\{\{? ?(?:(?:\w{1,20}_)?(?:date|time|datetime|timestamp)|ds|ds_nodash|ts|due|now|today|yesterday"
+    r"|year|month|day|hour|minute|second)(?::[ -z]{1,30})? ?\}\}?"
+)
+# A text with another field, or with Python's formatting, is a template that the job fills in itself.
+OWN_TEMPLATE: Final = re.compile(r"""(?<!\$)\{ ?\w+(?:[:!.][^{}]{0,30})? ?\}|(?<![\w./-])r?fr?["']|\.format\(""")
+
+
+def find_time_placeholder(body: bytes) -> str | None:
+    """Return the first placeholder for a time that nothing is likely to fill in, or None."""
+    whole_text = body.decode(errors="replace")
+    if not TIME.search(whole_text):
+        return None
+
+    try:
+        arguments = unpack(body)
+    except ProtocolError:  # A body may be any bytes.
+        arguments = whole_text
+
+    for text in _iterate_texts(arguments):
+        if (found := TIME.search(text)) and not OWN_TEMPLATE.search(TIME.sub("", text)):
+            return found[0]
+    return None
+
+
+def _iterate_texts(arguments: Any) -> Iterator[str]:
+    pending = [arguments]
+    while pending:
+        value = pending.pop()
+        if isinstance(value, str):
+            yield value
+        elif isinstance(value, dict):
+            pending += reversed(value.values())
+        elif isinstance(value, list | tuple):
+            pending += reversed(value)
