@@ -22,7 +22,7 @@ from ..session.request import Request
 from .backlog import Backlog
 from .batch import Append, Batch, TrackedBatch, join_batches
 from .blame import MISSING_MS, never_fits
-from .large_messages import Oversize, find_oversize
+from .large_messages import NO_LIMIT, Oversize, find_oversize
 from .refusals import LOOK_MS, WARN_MS
 
 PAUSE_MIN_MS: Final = 5
@@ -70,6 +70,7 @@ class Lane:
         self._added = self._flying = 0
         self._last_stored = 0  # The highest number of a batch that has stored messages.
         self._oversizes: dict[TrackedBatch, Oversize] = {}  # Batches to split, unless a request in flight overtakes.
+        self._body_limit = NO_LIMIT  # The queue's `max_message`, if a refusal has named it since the lane was idle.
         self._is_barred = False  # Whether nothing may follow the requests in flight.
         self._is_unlimited: bool | None = None  # None until the broker has been asked.
         self._alarm = Alarm(connection, self._advance)
@@ -132,13 +133,23 @@ class Lane:
             if self._is_barred and self._flying:
                 return
             group, batch = [self._waiting.popleft()], head.batch
-            count = min(self._size, head.left) if self.is_repeating and not head.is_atomic else head.left
-            if self._is_barred and self._waiting and not head.cursor and (followers := self._take_followers(batch)):
+            count = self._measure_part(head) if self.is_repeating and not head.is_atomic else head.left
+            is_whole = count == len(batch.bodies)
+            if self._is_barred and self._waiting and is_whole and (followers := self._take_followers(batch)):
                 group += followers
                 batch = join_batches([each.batch for each in group])
                 count = len(batch.bodies)
             self._flying += 1
             self._append(batch, head.cursor, count, partial(self._handle_reply, group, count))
+
+    def _measure_part(self, tracked: TrackedBatch) -> int:
+        """Return the size of a batch's next part. A large message goes alone, since the limit may have been raised."""
+        count = min(self._size, tracked.left)
+        if self._body_limit == NO_LIMIT:
+            return count
+        bodies = tracked.batch.bodies
+        large_places = (place for place in range(count) if len(bodies[tracked.cursor + place]) > self._body_limit)
+        return max(1, next(large_places, count))
 
     def _take_followers(self, first: Batch) -> list[TrackedBatch]:
         """Remove and return the waiting batches that can share the request of `first`."""
@@ -163,6 +174,7 @@ class Lane:
             self._is_barred = False
             if not self._waiting:
                 self.is_repeating = self.is_full = self._is_refused = False
+                self._body_limit = NO_LIMIT
                 self._size, self._pause_ms, self._missing_ms = self._connection.session.max_batch, PAUSE_MIN_MS, None
         self._advance()
 
@@ -207,10 +219,12 @@ class Lane:
         self._is_refused |= not isinstance(error, errors.SessionExpired)
         if self._is_unlimited and not is_taken:
             self._is_unlimited = None  # The queue may have got a limit.
+        if oversize := find_oversize(self.queue, head.batch, error):
+            self._body_limit = oversize.limit
         if len(group) > 1 and (is_hopeless or fullness):
             self._size = max(1, size)
             self._put_back(group)
-        elif count > 1 and (oversize := find_oversize(self.queue, head.batch, error)) and not self._may_be_owed(head):
+        elif count > 1 and oversize and not self._may_be_owed(head):
             self._oversizes[head] = oversize
             self._size = size
             self.is_full = False

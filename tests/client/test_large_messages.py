@@ -48,6 +48,26 @@ def test_only_the_large_messages_are_refused(client, notes):
             receipts[number].wait()
 
 
+def test_a_large_message_costs_at_most_two_requests(client, notes, monkeypatch):
+    counts = []
+    append = penstock.client.messages.producer._append
+
+    def count_append(connection, queue, batch, first, count, then):
+        counts.append(count)
+        append(connection, queue, batch, first, count, then)
+
+    monkeypatch.setattr("penstock.client.messages.producer._append", count_append)
+    large = range(5, 900, 100)
+    producer = client.producer(notes, linger="1h")
+    for number in range(900):
+        producer.send(make_body(number, large))
+    with pytest.raises(TooLarge):
+        producer.flush()
+
+    assert read_numbers(client, notes) == [number for number in range(900) if number not in large]
+    assert 2 <= len(counts) <= 2 * len(large) + 2
+
+
 def test_each_neighbour_keeps_its_delay(client, notes):
     producer = client.producer(notes, linger="1h")
     for number, delay in ((3, "1h"), (4, "1ms"), (5, "1h")):
