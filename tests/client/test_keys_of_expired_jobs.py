@@ -28,7 +28,19 @@ def test_only_a_key_of_expired_jobs_gets_a_warning(client, fill, caplog):
 
     client.purge("renders")
     assert fill(client) == first
-    assert [first in message and "may mean purged" in message for message in caplog.messages] == [True]
+    assert [first in message and "purged" in message for message in caplog.messages] == [True]
+
+
+def test_the_warning_does_not_invite_a_repetition_of_finished_work(client, caplog):
+    job = client.job(submit(client))
+    with client.consumer("renders") as consumer:
+        consumer.complete_many([consumer.receive()], ["picture"]).wait()
+    job.forget()
+
+    submit(client)
+    (warning,) = caplog.messages
+    assert "may have finished" in warning
+    assert "only if" in warning
 
 
 @pytest.mark.parametrize("error", [PermissionDenied, Timeout])
