@@ -8,10 +8,12 @@ import signal
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
+from typing import BinaryIO
 
 from ...common.system import system
+from ..protocol.job_errors import HANDLING, describe_handled
 
-_STACK = re.compile(r"(?:Current thread|Stack) .*\n((?:  .*\n?)+)")
+_STACK = re.compile(rf"(?:Current thread|Stack) .*\n((?:  .*\n?)+)({HANDLING}.*\n)?")
 _FATAL = re.compile(r"^Fatal Python error: (.+)$", re.MULTILINE)
 # Maps the text after "Fatal Python error:" to the signal. The keys are lowercase and have no hyphens, because the
 # spelling differs between Python versions.
@@ -28,6 +30,12 @@ def give_notice(pid: int) -> None:
     """Make a process dump its stack and interrupt its tasks (see `rank/kill_notice.py`)."""
     with suppress(ProcessLookupError):
         os.kill(pid, system.STACK_SIGNAL)
+
+
+def write_handled_error(file: BinaryIO, error: BaseException | None) -> None:
+    """Add the error that this thread is handling to the stack that it has just dumped."""
+    with suppress(OSError):  # A full disk must not keep the task from being interrupted.
+        file.write(describe_handled(error).encode(errors="replace"))
 
 
 def fatal_signal(file: Path) -> int | None:
@@ -51,7 +59,8 @@ def take_stacks(files: Mapping[int, Path]) -> dict[int, str]:
     for rank, file in files.items():
         with suppress(FileNotFoundError):
             if stacks := _STACK.findall(file.read_text(errors="replace")):
-                found[rank] = _of_task(stacks[-1])
+                stack, handled_error = stacks[-1]
+                found[rank] = _of_task(stack) + handled_error
             file.unlink()
     return found
 

@@ -6,6 +6,7 @@ import ctypes
 import faulthandler
 import os
 import signal
+import sys
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from types import FrameType
@@ -13,6 +14,7 @@ from types import FrameType
 from ...common.system import system
 from .printing import print_whole_lines
 from .resources import cores_of
+from .stacks import write_handled_error
 from .threads import NUMBA_VARIABLE, THREAD_VARIABLES
 
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3  # Constants from glibc's malloc.h.
@@ -38,7 +40,12 @@ def prepare_process(stack_file: Path, notice: Handler, note: Handler, parent: in
         system.take_group_along()
     file = stack_file.open("wb", buffering=0)  # The file stays open, because a crashing process cannot open files.
     faulthandler.enable(file)
-    signal.signal(system.STACK_SIGNAL, notice)
+
+    def handle_notice(number: int, frame: FrameType | None) -> None:
+        write_handled_error(file, sys.exception())
+        notice(number, frame)
+
+    signal.signal(system.STACK_SIGNAL, handle_notice)
     faulthandler.register(system.STACK_SIGNAL, file, all_threads=False, chain=True)
     signal.siginterrupt(system.STACK_SIGNAL, True)  # Otherwise a blocking system call would just continue.
     print_whole_lines()

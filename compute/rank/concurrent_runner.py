@@ -38,7 +38,7 @@ from ..process.garbage import garbage
 from ..process.job_meter import MEASURED_S, meter, total_cpu_us, wall_us
 from ..process.worker_exit import kill_busy_executors
 from ..protocol.frames import BatchRuns, EndedJob, Fault, Frame, Kind, pack, pack_ended, read, unpack_jobs
-from ..protocol.job_errors import job_cancelled, over_time, pack_error, stack_of, with_stacks
+from ..protocol.job_errors import describe_handled, job_cancelled, over_time, pack_error, stack_of, with_stacks
 from ..tasks.current_job import Reporter, Running, unlogged
 from ..tasks.ending import Killed
 from ..tasks.job_metadata import JobMetadata
@@ -325,8 +325,7 @@ class ConcurrentRunner:
             await asyncio.wait([called])
         if called.done():
             return called.result(), False
-        frame = sys._current_frames().get(thread[0]) if thread else None
-        fault = _over_time(job, stack_of(traceback.walk_stack(frame)) if frame is not None else "")
+        fault = _over_time(job, _stack_of_thread(thread[0]) if thread else "")
         if len(self._jobs) > 1:
             await asyncio.wait([called], timeout=TOGETHER_S)
             if called.done() and called.exception() is None:
@@ -405,6 +404,16 @@ def _cancel(coroutine: asyncio.Task[None], running: Running) -> bool:
 
 def _stack_at(error: BaseException) -> str:
     return stack_of(reversed([*traceback.walk_tb(error.__traceback__)]))
+
+
+def _stack_of_thread(thread: int) -> str:
+    """Return where a thread is, and which error it is handling."""
+    frame = sys._current_frames().get(thread)
+    if frame is None:
+        return ""
+    handled: Any = sys._current_exceptions().get(thread)
+    error = handled[1] if isinstance(handled, tuple) else handled  # Python 3.11 returns a tuple.
+    return stack_of(traceback.walk_stack(frame)) + describe_handled(error)
 
 
 def _over_time(job: _Job, stack: str) -> Fault:

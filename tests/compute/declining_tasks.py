@@ -99,3 +99,28 @@ async def neighbour():
 @task(batch=True, **OPTIONS)
 async def batch(jobs):
     return [await order(**job) for job in jobs]
+
+
+def wait_in_clean_up():
+    with ThreadPoolExecutor(1) as threads:
+        threads.submit(time.sleep, 60)
+        raise ERRORS["excluded"]()
+
+
+@task(**OPTIONS)
+def with_pool(hang, error, ledger):
+    wait_in_clean_up()
+
+
+@task(concurrency=4, **OPTIONS)
+def with_pool_in_thread(hang, error, ledger):
+    wait_in_clean_up()
+
+
+@task(**OPTIONS)
+def with_own_loop(hang, error, ledger):
+    async def main():
+        asyncio.get_running_loop().run_in_executor(None, time.sleep, 60)
+        raise ERRORS["excluded"]()
+
+    asyncio.run(main())

@@ -56,6 +56,15 @@ def test_a_function_that_leaves_a_step_in_a_thread_keeps_its_error(run):
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("task", ["with_pool", "with_pool_in_thread", "with_own_loop"])
+def test_a_timeout_in_the_users_clean_up_shows_the_error_that_was_propagating(start, task):
+    job = task, {"hang": "", "error": "", "ledger": ""}, 1.0
+    how, details = start([job], ranks=1, tasks="declining_tasks").finish().outcomes[0]
+    assert (how, details["type"]) == ("failed", "Timeout")
+    assert "still handling this error: ValueError: card declined" in details["traceback"]
+
+
+@pytest.mark.long
 def test_the_neighbour_of_a_failed_job_runs_again_after_the_kill(start, ledger):
     declined = "concurrent", {"hang": "deaf", "error": "excluded", "ledger": str(ledger)}, 1.0
     outcomes = start([("neighbour", {}), declined], ranks=1, tasks="declining_tasks").finish().outcomes
