@@ -22,7 +22,7 @@ from .connection.steps import Steps
 from .jobs.async_jobs import AsyncCompleted, AsyncJob, AsyncJobArray, AsyncSchedules
 from .jobs.commands import CommandResult
 from .jobs.functions import FUNCTIONS_QUEUE
-from .jobs.spec import JOB_NAMES, refuse_job_options
+from .jobs.spec import check_job_names
 from .jobs.support import ARRAY
 from .messages.async_messages import AsyncConsumer, AsyncMessage, AsyncProducer, AsyncWatch
 from .messages.replay import Replay, Start, Stop
@@ -238,8 +238,7 @@ class AsyncClient(
         pickled: bool = False,
         **options: Unpack[ArrayOptions],
     ) -> AsyncIterator[Any]:
-        if not JOB_NAMES.issuperset(options):
-            refuse_job_options(options, ARRAY, Client.map)
+        check_job_names(options, ARRAY, Client.map)
         return self._mapped(self._map(function, iterables, queue, pickled, options), timeout)
 
     async def _mapped(self, submitted: Steps[AsyncJobArray], timeout: Duration | None) -> AsyncIterator[Any]:

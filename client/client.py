@@ -33,7 +33,7 @@ from .jobs.job import Job
 from .jobs.job_array import JobArray
 from .jobs.outcomes import JobOutcome
 from .jobs.schedules import Schedules
-from .jobs.spec import JOB_NAMES, TaskLike, refuse_job_options
+from .jobs.spec import TaskLike, check_job_names
 from .jobs.submit import Gather
 from .jobs.support import ARRAY, CALL, JOB
 from .messages.base_consumer import TaskNames
@@ -779,8 +779,7 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
             TooLarge: The arguments exceed the broker's `max_value`.
             InvalidArgument: An option is invalid, or a value cannot be sent.
         """
-        if not JOB_NAMES.issuperset(options):
-            refuse_job_options(options, JOB, Client.submit)
+        check_job_names(options, JOB, Client.submit)
         return self._run(self._submit(queue, args, task, options if once is None else {**options, "once": once}))
 
     def submit_many(
@@ -822,8 +821,7 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
             TooLarge: The arguments of a job exceed the broker's `max_value`.
             InvalidArgument: An option is invalid, or a value cannot be sent.
         """
-        if not JOB_NAMES.issuperset(options):
-            refuse_job_options(options, ARRAY, Client.submit_many)
+        check_job_names(options, ARRAY, Client.submit_many)
         return self._run(self._submit_many(queue, many_args, task, gather, options))
 
     def submit_command(
@@ -848,8 +846,7 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
             env: Additional environment variables.
             **options: The `JobOptions`, such as `cores` or `time_limit`.
         """
-        if not JOB_NAMES.issuperset(options):
-            refuse_job_options(options, JOB, Client.submit_command)
+        check_job_names(options, JOB, Client.submit_command)
         return self._run(self._submit_command(queue, command, cwd, env, options))
 
     def submit_commands(
@@ -873,8 +870,7 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
             **options: The `ArrayOptions`. For example, `needs=[{"cores": 4}, {"memory": "8GiB"}]` states what each
                 command needs.
         """
-        if not JOB_NAMES.issuperset(options):
-            refuse_job_options(options, ARRAY, Client.submit_commands)
+        check_job_names(options, ARRAY, Client.submit_commands)
         return self._run(self._submit_commands(queue, commands, cwd, env, options))
 
     def call(
@@ -907,8 +903,7 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
             JobCancelled: The job was cancelled, or it expired.
             Timeout: The job did not finish in time.
         """
-        if not JOB_NAMES.issuperset(options):
-            refuse_job_options(options, CALL, Client.call)
+        check_job_names(options, CALL, Client.call)
         return self._run(self._call(queue, args, task, timeout, keep, options))
 
     def job(self, job_id: str) -> Job:
@@ -1073,8 +1068,7 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
             NotFound: The queue does not exist.
             InvalidArgument: The function or an argument cannot be sent.
         """
-        if not JOB_NAMES.issuperset(options):
-            refuse_job_options(options, ARRAY, Client.map)
+        check_job_names(options, ARRAY, Client.map)
         return self._mapped(self._run(self._map(function, iterables, queue, pickled, options)), timeout)
 
     def _mapped(self, jobs: JobArray, timeout: Duration | None) -> Iterator[Any]:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import inspect
 import os
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from concurrent import futures
 from contextlib import suppress
 from functools import partial
@@ -23,7 +23,7 @@ import penstock.executor
 from ..client.connection.steps import Deadline
 from ..client.jobs.functions import FUNCTIONS_QUEUE
 from ..client.jobs.inputs import Handle, contains
-from ..client.jobs.spec import JOB_NAMES, Reuse, list_job_options, refuse_job_options, spec_for, with_lists
+from ..client.jobs.spec import JOB_NAMES, Reuse, check_job_names, list_job_options, spec_for, with_lists
 from ..client.jobs.support import EXECUTOR, LOCAL
 from ..client.reuse.options import NO_REUSE, check_version, keeping, reuse_ms_of
 from ..client.types.checks import several
@@ -53,7 +53,7 @@ else:  # Programs may import these classes from this module.
 
 T = TypeVar("T")
 
-SEEN_KEYWORDS_MAX = 1_000  # An executor checks at most this many different keywords of calls.
+SEEN_KEYWORDS_MAX = 1_000  # An executor checks at most this many different pairs of a function and its keywords.
 NOT_HERE = {
     "max_workers": "the ranks of the pools decide how many calls run at once; for fewer, use map(..., buffersize=N), "
     "or limit the queue for all programs: penstock queue configure NAME --max-leased N; "
@@ -183,7 +183,7 @@ class Executor(futures.Executor):
         spec.pack(b"")  # reject invalid options early
         spec = spec._replace(reuse=None if age_ms is None else Reuse(age_ms, False, version))
         self._specs = Specs(spec, own, self._broker, reuse is False, is_isolated)
-        self._seen_keywords: set[str] = set()
+        self._seen_keywords: set[tuple[object, ...]] = set()
         try:
             self._submitter = Submitter(endpoint, self._broker, self._specs, calls, patterns)
         except InvalidArgument as error:
@@ -372,7 +372,7 @@ class Executor(futures.Executor):
                 automatically.
             RuntimeError: The executor has been shut down.
         """
-        if kwargs and not self._seen_keywords.issuperset(kwargs):
+        if kwargs and (id(fn), *kwargs) not in self._seen_keywords:
             _warn_of_options(fn, kwargs, self._seen_keywords)
         spec, fn = self._specs.resolve(fn)
         return self._submitter.submit(spec, fn, args, kwargs)
@@ -396,8 +396,7 @@ class Executor(futures.Executor):
         """
         from .stages import Stage
 
-        if not JOB_NAMES.issuperset(options):
-            refuse_job_options(options, EXECUTOR, Executor.options)
+        check_job_names(options, EXECUTOR, Executor.options)
         options = with_lists(options)
         spec_for(LOCAL if self._broker else EXECUTOR, self._specs.plain.queue, FUNCTION, options).pack(b"")
         check_version(version, reuse_ms_of(reuse) is not None or self._specs.plain.reuse is not None)
@@ -595,15 +594,18 @@ def _read_directory(endpoint: object) -> str:
     return str(endpoint) if is_path else ""
 
 
-def _warn_of_options(function: Any, keywords: Iterable[str], seen: set[str]) -> None:
+def _warn_of_options(function: Any, keywords: Collection[str], seen: set[tuple[object, ...]]) -> None:
     """Warn of keywords that the function lacks, if they are options of jobs here or in other tools.
 
-    Only keywords that are not yet in `seen` are checked, so that further calls cost nothing.
+    The function's id and the keywords are added to `seen`, so that the caller can skip further calls of this kind.
     """
     if len(seen) >= SEEN_KEYWORDS_MAX:
         return
-    new_names = [name for name in keywords if name not in seen]
-    seen.update(new_names)
+    seen.add((id(function), *keywords))
+
+    inner = function.func if isinstance(function, partial) else function
+    if hasattr(inner, "__signature__"):  # A wrapper may accept more than it declares.
+        return
     try:
         parameters = inspect.signature(function, follow_wrapped=False).parameters
     except (TypeError, ValueError):  # Some compiled functions have no signature.
@@ -611,7 +613,7 @@ def _warn_of_options(function: Any, keywords: Iterable[str], seen: set[str]) -> 
     if any(parameter.kind is parameter.VAR_KEYWORD for parameter in parameters.values()):
         return
 
-    for name in new_names:
+    for name in keywords:
         if name not in parameters:
             _warn_of_option(name)
 

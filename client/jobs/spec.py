@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache, partial
-from typing import Any, Final, NamedTuple, NoReturn, Protocol, TypeVar, cast
+from typing import Any, Final, NamedTuple, Protocol, TypeVar, cast
 
 from ...common.errors import InvalidArgument, shown
 from ...common.warnings import warn_once
@@ -42,6 +42,7 @@ OF_ARRAYS: Final = ("afters", "needs", "labels")  # options with a value for eac
 # options that become headers or that the client handles, rather than request arguments
 _OF_CLIENT: Final = frozenset({"key", "headers", *OF_POOL, *OF_ARRAYS, "id", "if_exists", "once", "create"})
 JOB_NAMES: Final = frozenset({*PROPERTIES, *EACH, *_OF_CLIENT})  # the options of jobs, for any destination
+TASK_JOB_NAMES: Final = JOB_NAMES | {"reuse"}  # The jobs of tasks also have the options that `_job_spec` removes.
 _REFILLABLE: Final = (list, set, Iterator)
 
 Arguments = tuple[Sequence[Any], Any]  # the positional and keyword arguments of a call
@@ -262,10 +263,14 @@ def list_job_options(destination: str, function: Callable[..., Any]) -> list[str
     return [name for name in list_options(function) if name not in refused]
 
 
-def refuse_job_options(options: Iterable[str], destination: str, function: Callable[..., Any]) -> NoReturn:
-    """Raise InvalidArgument for the first of the `**options` of `function` that is not in JOB_NAMES."""
-    unknown = next(name for name in options if name not in JOB_NAMES)
-    refuse_option(unknown, function.__qualname__, list_job_options(destination, function))
+def check_job_names(options: Iterable[str], destination: str, function: Callable[..., Any]) -> None:
+    """Raise InvalidArgument if one of the `**options` of `function` is unknown to all jobs and tasks.
+
+    This early check only improves the hint. `properties_of` decides, after a task has removed its own options.
+    """
+    for name in options:
+        if name not in TASK_JOB_NAMES:
+            refuse_option(name, function.__qualname__, list_job_options(destination, function))
 
 
 def spec_for(

@@ -23,7 +23,7 @@ from ..connection import operations
 from ..connection.base_connection import BaseConnection
 from ..connection.steps import Deadline, Steps, Wait
 from ..types.checks import several
-from ..types.guesses import correct_guesses
+from ..types.guesses import HidingGuesses, correct_guesses
 from . import at_exit
 from .ack_batcher import Settlement
 from .ack_sender import AckSender
@@ -45,7 +45,7 @@ TaskNames: TypeAlias = Sequence[str | None] | Mapping[str, Sequence[str | None] 
 
 
 @correct_guesses("Consumer", "subscribe nak poll commit")
-class BaseConsumer(Generic[M, R]):
+class BaseConsumer(Generic[M, R], metaclass=HidingGuesses):
     """The base class of `Consumer` and `AsyncConsumer`. `MESSAGE` and `RECEIPT` are the classes that it returns."""
 
     MESSAGE: type[M]

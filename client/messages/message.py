@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, overload
 from ...common.errors import InvalidArgument
 from ...protocol import values
 from ...protocol.headers import DUE, FROM_PARENTS, KEY, SCHEDULE, SCHEDULED, ZONE, client_header, of_users
-from ..types.guesses import correct_guesses
+from ..types.guesses import HidingGuesses, correct_guesses
 from ..types.headers import Header
 from .delivery import Delivery, Span
 
@@ -29,7 +29,7 @@ def _import_from_json() -> Callable[[Any, Any], Any]:
 
 
 @correct_guesses("Message", "value data payload topic nak redelivered")
-class BaseMessage:
+class BaseMessage(metaclass=HidingGuesses):
     """The body and properties that all message classes share."""
 
     __slots__ = ("_delivery", "_index", "body")

@@ -28,7 +28,7 @@ from ..connection.sync_methods import SyncMethods
 from ..large.stubs import with_stubs
 from ..session.request import Request
 from ..types.checks import as_bytes, read_bodies
-from ..types.guesses import correct_guesses
+from ..types.guesses import HidingGuesses, correct_guesses
 from ..types.headers import Header, Headers, many_headers, one_header, with_own, with_own_each
 from ..types.message_options import (
     OF_SEND_ALL,
@@ -110,7 +110,7 @@ _json_encoder = _JsonEncoder()
 
 
 @correct_guesses("Producer", "publish produce")
-class BaseProducer(Generic[R]):
+class BaseProducer(Generic[R], metaclass=HidingGuesses):
     """The base class of `Producer` and `AsyncProducer`."""
 
     RECEIPT: type[R]

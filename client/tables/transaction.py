@@ -27,7 +27,7 @@ from ..connection.steps import Steps, Wait
 from ..connection.sync_methods import SyncMethods
 from ..connection.traced_steps import Pack, traced
 from ..jobs.inputs import check_broker
-from ..jobs.spec import JOB_NAMES, JobSpec, TaskLike, job_for, refuse_job_options, with_context
+from ..jobs.spec import JobSpec, TaskLike, check_job_names, job_for, with_context
 from ..jobs.submit import with_queue
 from ..jobs.support import TRANSACTION
 from ..messages.ack_batcher import joined
@@ -136,8 +136,7 @@ class BaseTransaction:
             LimitReached: The transaction already has 100 batches. Consecutive messages share a batch if they have the
                 same queue and options.
         """
-        if not JOB_NAMES.issuperset(options):
-            refuse_job_options(options, TRANSACTION, BaseTransaction.send)
+        check_job_names(options, TRANSACTION, BaseTransaction.send)
         spec, packed = job_for(TRANSACTION, queue, body, task, options)
         check_broker(self._connection, spec.inputs)
         is_raw = isinstance(body, (bytes, bytearray, memoryview))

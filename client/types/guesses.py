@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import inspect
 import re
+from abc import ABCMeta
 from collections.abc import Callable, Collection, Container, Iterable
 from functools import wraps
-from typing import Any, Final, NoReturn, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, NoReturn, Protocol, TypeVar, cast
 
 from ...common.errors import InvalidArgument
 
@@ -83,16 +84,28 @@ def suggest_attribute(owner: str, name: str) -> str:
 def explain_attributes(owner: str) -> Callable[[C], C]:
     """Return a class decorator that adds hints for missing attributes. For classes on hot paths, see `Guess`."""
 
-    def find_missing(instance: object, name: str) -> Any:
-        if not hasattr(type(instance), name) and (hint := suggest_attribute(owner, name)):
-            raise AttributeError(f"{type(instance).__name__!r} object has no attribute {name!r}{hint}", name="")
-        return object.__getattribute__(instance, name)  # This raises the usual error, or that of a failing property.
-
     def add_hook(cls: C) -> C:
+        def find_missing(instance: object, name: str) -> Any:
+            try:
+                return _find_elsewhere(cls, instance, name)
+            except AttributeError:
+                hint = "" if hasattr(type(instance), name) else suggest_attribute(owner, name)
+                if not hint:
+                    raise
+            raise AttributeError(f"{type(instance).__name__!r} object has no attribute {name!r}{hint}", name="")
+
         cast(Any, cls).__getattr__ = find_missing
         return cls
 
     return add_hook
+
+
+def _find_elsewhere(cls: Any, instance: object, name: str) -> Any:
+    """Ask the `__getattr__` of a class after `cls`, or else raise the error of the ordinary lookup."""
+    if (next_hook := getattr(super(cls, instance), "__getattr__", None)) is not None:
+        return next_hook(name)
+    # Python has discarded the error of a failing property, so only a second lookup can show it.
+    return object.__getattribute__(instance, name)
 
 
 class Guess:
@@ -107,12 +120,38 @@ class Guess:
         raise AttributeError(f"{cls.__name__!r} object has no attribute {self._name!r}{hint}", name="")
 
 
+if TYPE_CHECKING:
+    _ProtocolMeta = ABCMeta
+else:
+    _ProtocolMeta = type(Protocol)
+
+
+class HidingGuesses(_ProtocolMeta):
+    """The metaclass of classes with a `Guess`. It keeps the wrong names out of `dir`, which mocks and completion use.
+
+    Its base lets a subclass also inherit from abstract classes and protocols.
+    """
+
+    __instancecheck__ = ABCMeta.__instancecheck__  # The check of protocols is slower.
+
+    def __dir__(cls) -> list[str]:
+        return _drop_guesses(cls, super().__dir__())
+
+
+def _drop_guesses(holder: object, names: Iterable[str]) -> list[str]:
+    return [name for name in names if type(inspect.getattr_static(holder, name, None)) is not Guess]
+
+
 def correct_guesses(owner: str, names: str) -> Callable[[C], C]:
-    """Return a class decorator that adds a `Guess` for each of the `names`, which are separated by spaces."""
+    """Return a class decorator that adds a `Guess` for each of the `names`, which are separated by spaces.
+
+    The class needs the metaclass `HidingGuesses`.
+    """
 
     def add_guesses(cls: C) -> C:
         for name in names.split():
             setattr(cls, name, Guess(owner, name))
+        cast(Any, cls).__dir__ = lambda self: _drop_guesses(self, super(cast(Any, cls), self).__dir__())
         return cls
 
     return add_guesses

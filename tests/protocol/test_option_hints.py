@@ -213,14 +213,22 @@ def test_a_body_that_starts_with_a_dash_is_not_taken_for_a_command(capsys):
 @pytest.mark.slow
 def test_an_option_among_the_arguments_of_a_call_gets_a_warning():
     script = """if True:
-        import penstock
+        import inspect, penstock
         with penstock.Executor.local(max_workers=1) as executor:
             assert executor.submit(lambda timeout: timeout, timeout=3).result() == 3
             assert type(executor.submit(lambda: 1, retries=3).exception()) is TypeError
+            right, wrong = (lambda priority: 1), (lambda: 1)
+            assert executor.submit(right, priority=3).result() == 1
+            assert type(executor.submit(wrong, priority=3).exception()) is TypeError
+            wrapper = lambda **keywords: 1
+            wrapper.__signature__ = inspect.signature(wrong)
+            assert executor.submit(wrapper, cache=True).result() == 1
     """
     done = subprocess.run([sys.executable, "-P", "-c", script], capture_output=True, text=True, timeout=60, check=True)
     assert "use max_failures instead" in done.stderr
     assert "timeout" not in done.stderr
+    assert "pass priority there" in done.stderr
+    assert "cache" not in done.stderr
 
 
 # Each call that lists its options, the functions whose options it accepts, and those of them that it refuses.
@@ -370,6 +378,69 @@ def test_hints_change_nothing_for_code_that_inspects_objects(names):
     assert pickle.loads(pickle.dumps(penstock.connect)) is penstock.connect
     with pytest.raises(TypeError):
         mock.create_autospec(penstock.Client, instance=True).consumer("mail", type=dict)
+
+
+@pytest.mark.parametrize("owner", ["Message", "Producer", "Consumer"])
+def test_strict_mocks_and_completion_know_no_guesses(names, owner):
+    guesses = " ".join(ATTRIBUTES[owner]).split()
+    for spec in (getattr(penstock, owner), getattr(penstock, f"Async{owner}"), names[owner.lower()]):
+        assert not {*guesses} & {*dir(spec)}
+        assert not any(hasattr(mock.Mock(spec=spec), name) for name in guesses)
+    assert not hasattr(mock.create_autospec(getattr(penstock, owner), instance=True), guesses[0])
+
+
+def test_a_subclass_may_have_a_guessed_name_and_a_protocol():
+    class Committing(typing.Protocol):
+        def commit(self): ...
+
+    class Reader(penstock.Consumer, Committing):
+        def commit(self): ...
+
+    assert "commit" in dir(Reader)
+
+
+@pytest.mark.parametrize("base", [penstock.Client, penstock.Executor])
+def test_the_attributes_of_a_mixin_come_before_the_hints(base):
+    lookups = []
+
+    class Settings:
+        def __getattr__(self, name):
+            if name in ("region", "results"):
+                return "eu"
+            raise AttributeError(name)
+
+    class Mixed(base, Settings):
+        @property
+        def broken(self):
+            lookups.append(self)
+            return self.misspelt
+
+    mixed = Mixed.__new__(Mixed)
+    assert (mixed.region, mixed.results) == ("eu", "eu")
+    assert (hasattr(mixed, "broken"), len(lookups)) == (False, 1)
+    with pytest.raises(AttributeError, match="write"):
+        _ = mixed.gather
+
+
+@pytest.mark.parametrize("task", [square, square.options(priority=1)])
+@pytest.mark.parametrize(
+    "code",
+    [
+        "client.submit(task, {}, reuse=False)",
+        "client.submit_many(task, [{}], reuse=False)",
+        "client.map(task, [1], reuse=False)",
+        "client.schedules.add('reusing', task, {}, every='1d', replace=True, reuse=False)",
+        "client.transaction().send(task, {}, reuse=False)",
+    ],
+)
+def test_the_early_checks_accept_the_options_of_tasks(names, task, code):
+    eval(code, {**names, "task": task})
+
+
+def test_a_call_accepts_reuse_only_for_a_task(names):
+    with pytest.raises(penstock.Timeout):
+        names["client"].call(square, {}, reuse=False, timeout=0.01)
+    assert "no option 'reuse'" in read_error("client.submit('mail', {}, reuse=True)", names)
 
 
 def test_the_error_of_a_property_is_not_hidden():
