@@ -57,7 +57,8 @@ def warn_of_skipped(
     text = f"skipped {skipped_count:,} of {total:,} {nouns}, because --once {once} has submitted {pronoun} before"
     if expired_count:
         verb = "is" if expired_count == 1 else "are"
-        text += f"; {expired_count:,} {verb} expired, which may mean purged: use another ID to run again"
+        text += f"; {expired_count:,} {verb} expired, which may mean purged, or finished and forgotten"
+        text += ": use another ID only if the work is not done"
     output.warn(text, as_json)
 
 
