@@ -5,14 +5,16 @@ from __future__ import annotations
 import os
 import re
 import signal
+import traceback
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO
 
 from ...common.system import system
-from ..protocol.job_errors import HANDLING, describe_handled
 
+HANDLING = "It was still handling this error: "
+HANDLED_MAX = 1_000  # The most characters of such an error that are shown.
 _STACK = re.compile(rf"(?:Current thread|Stack) .*\n((?:  .*\n?)+)({HANDLING}.*\n)?")
 _FATAL = re.compile(r"^Fatal Python error: (.+)$", re.MULTILINE)
 # Maps the text after "Fatal Python error:" to the signal. The keys are lowercase and have no hyphens, because the
@@ -30,6 +32,14 @@ def give_notice(pid: int) -> None:
     """Make a process dump its stack and interrupt its tasks (see `rank/kill_notice.py`)."""
     with suppress(ProcessLookupError):
         os.kill(pid, system.STACK_SIGNAL)
+
+
+def describe_handled(error: BaseException | None) -> str:
+    """Return the line that follows the stack of a thread that is handling an error, as in its clean-up, or ""."""
+    if not isinstance(error, Exception):
+        return ""
+    text = " ".join("".join(traceback.format_exception_only(error)).split())
+    return f"{HANDLING}{text[:HANDLED_MAX]}\n"
 
 
 def write_handled_error(file: BinaryIO, error: BaseException | None) -> None:

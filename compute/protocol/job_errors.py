@@ -22,8 +22,6 @@ from ..calls.import_faults import missing_module_hint
 from ..tasks.job_metadata import JobMetadata
 from .frames import Fault, pack, unpack
 
-HANDLING = "It was still handling this error: "
-HANDLED_MAX = 1_000  # The most characters of such an error that are shown.
 LOG_FILE = "PENSTOCK_NODE_LOG"  # This variable names the file that has the output of a pool and of its subprocesses.
 
 Stacks = Mapping[int, str]  # Python stack traces by rank. See process/stacks.py.
@@ -150,14 +148,6 @@ def stack_of(frames: Iterable[tuple[FrameType, int]]) -> str:
     codes = ((frame.f_code, line) for frame, line in frames)
     own = takewhile(lambda each: Path(each[0].co_filename).parent not in _CALLERS, codes)
     return "".join(f'  File "{code.co_filename}", line {line} in {code.co_name}\n' for code, line in own)
-
-
-def describe_handled(error: BaseException | None) -> str:
-    """Return the line that follows the stack of a thread that is handling an error, as in its clean-up, or ""."""
-    if not isinstance(error, Exception):
-        return ""
-    text = " ".join("".join(traceback.format_exception_only(error)).split())
-    return f"{HANDLING}{text[:HANDLED_MAX]}\n"
 
 
 def with_stacks(text: str, stacks: Stacks) -> str:

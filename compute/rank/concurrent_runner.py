@@ -36,9 +36,10 @@ from ...common.errors import JobCancelled
 from ...protocol.runs import IN_TURN, SHARED, Run
 from ..process.garbage import garbage
 from ..process.job_meter import MEASURED_S, meter, total_cpu_us, wall_us
+from ..process.stacks import describe_handled
 from ..process.worker_exit import kill_busy_executors
 from ..protocol.frames import BatchRuns, EndedJob, Fault, Frame, Kind, pack, pack_ended, read, unpack_jobs
-from ..protocol.job_errors import describe_handled, job_cancelled, over_time, pack_error, stack_of, with_stacks
+from ..protocol.job_errors import job_cancelled, over_time, pack_error, stack_of, with_stacks
 from ..tasks.current_job import Reporter, Running, unlogged
 from ..tasks.ending import Killed
 from ..tasks.job_metadata import JobMetadata
