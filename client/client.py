@@ -779,7 +779,8 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
             TooLarge: The arguments exceed the broker's `max_value`.
             InvalidArgument: An option is invalid, or a value cannot be sent.
         """
-        check_job_names(options, JOB, Client.submit)
+        if args is not ...:  # Otherwise the keywords are probably the task's arguments, which has its own error.
+            check_job_names(options, JOB, Client.submit)
         return self._run(self._submit(queue, args, task, options if once is None else {**options, "once": once}))
 
     def submit_many(

@@ -57,7 +57,7 @@ class Owner(Protocol):
     queue: str
     _batcher: Batcher
 
-    def _transmit(self, batch: Batch) -> None: ...
+    def _send(self, batch: Batch) -> None: ...
 
     def _end(self, batch: Batch, body: Mapping[str, Any], error: PenstockError | None, refused: int) -> None: ...
 
@@ -124,7 +124,7 @@ class Resender:
             may_be_split = batch.tracked is None and not batch.is_one_send
             if may_be_split and min(map(len, batch.bodies)) <= self._limit < max(map(len, batch.bodies)):
                 self._suspect = batch
-            self._owner._transmit(batch)
+            self._owner._send(batch)
             return
 
         indexes = [index for index, body in enumerate(batch.bodies) if len(body) <= oversize.limit]

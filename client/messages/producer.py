@@ -426,13 +426,13 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
             self._send_if_due()
 
     def _send(self, batch: Batch) -> None:
-        self._batcher.sent(batch)
-        if self._resender is None:
-            self._transmit(batch)
-        else:
-            self._resender.add(batch)
+        """Send a batch. If there is a resender, it decides when, and then calls this method a second time."""
+        if not batch.sent:
+            self._batcher.sent(batch)
+            if self._resender is not None:
+                self._resender.add(batch)
+                return
 
-    def _transmit(self, batch: Batch) -> None:
         if batch.tracked is not None:
             batch.tracked.lane.add(batch.tracked)
         else:

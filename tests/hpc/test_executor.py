@@ -71,7 +71,7 @@ def runs(site):
 
 def until_all_is_free(site):
     wait_until(lambda: not jobs(site), "Slurm to have no jobs")
-    line = "pgrep -af '[p]enstock|[h]ydra'"
+    line = "pgrep -af '[p]enstock|[h]ydra' | grep -v '[h]ost.sh'"  # The checkout's path may contain "penstock".
     left = {}
 
     def have_exited():
