@@ -6,7 +6,8 @@ The broker handles all requests in one thread. `Daemon.run` repeats these steps,
 2. `Node.turn` processes all of them in memory and returns a `Turn`.
 3. `_write_and_send` broadcasts new log entries, makes all of the turn's writes durable at once, and then sends replies
    and votes. So one fsync covers all requests of a turn. Replies whose entries a majority already has on disk leave
-   before the write.
+   before the write. On a slow disk, the primary of a cluster leaves the flush to a second thread, and the end of the
+   flush is an input of a later turn (`node/flush_overlap.py`).
 
 This order is required for safety. If a vote or a reply were sent before its write, a crash could make the node forget
 it. Then there could be two primaries, or an acknowledged message could be lost.
@@ -20,6 +21,8 @@ import os
 import signal
 import time
 from pathlib import Path
+
+import zmq
 
 from ...common.sockets.open_files import raise_file_limit
 from ...common.system.file_system import file_system_of
@@ -118,6 +121,7 @@ class Daemon:
             self.peer_io = join(
                 settings, self.node, self.store, start.saved, self.client_socket, closing, self.clock.now_ms()
             )
+            self._add_flusher()
         now_ms = self._flush_ms = self._look_ms = self.clock.now_ms()
         self.gc_schedule = closing.enter_context(GcSchedule(now_ms))
         addresses = {} if self.peer_io is None else self.peer_io.transport.addresses
@@ -132,6 +136,14 @@ class Daemon:
             self._files.remove(ADDRESS_FILE)
         else:
             self._client_access = ClientAccess(self.node, self.client_socket, client_keys.public, self._files)
+
+    def _add_flusher(self) -> None:
+        """Let the store flush in the background, and let the end of a flush interrupt the wait for requests."""
+        from ..storage.flusher import Flusher  # A single node need not load the modules for threads.
+
+        flusher = Flusher()
+        self.store.use_flusher(flusher)
+        self.client_socket.share(lambda poller: poller.register(flusher.fileno(), zmq.POLLIN))
 
     def run(self) -> None:
         """Run the main loop until a signal stops the broker."""
@@ -155,8 +167,13 @@ class Daemon:
                     logger.info("this machine was suspended for %s", duration_text(clock.slept_ms))
                     node.housekeeping.extend_leases(clock.slept_ms)
                 self._clock_log.look(now_ms, node.context)
-            from_peers = () if self.peer_io is None else self.peer_io.receive(now_ms)
-            lost = self._write_and_send(node.turn(now_ms, received, lost, *from_peers))
+            if self.peer_io is None:
+                turn = node.turn(now_ms, received, lost)
+            else:
+                peer_messages, broken, drained = self.peer_io.receive(now_ms)
+                has_flush_ended = node.overlap.is_flushing and store.check_flush()
+                turn = node.turn(now_ms, received, lost, peer_messages, broken, drained, has_flush_ended)
+            lost = self._write_and_send(turn)
             self._between_turns(now_ms)
             self.gc_schedule.look(now_ms, bool(received))
         if not self._is_private:
@@ -189,8 +206,10 @@ class Daemon:
         if replies and turn.may_reply_first:
             self._admit_clients(turn)
             lost, replies = self.client_socket.send(replies), []
-        self.store.commit(turn.writes)
-        replies = replies + node.writes_durable()
+        if self.store.commit(turn.writes, turn.may_flush_later):
+            replies = replies + node.writes_durable()
+        else:
+            node.overlap.note_flushing()
         if turn.greeted or self._client_access is not None or node.context.state.access.realm:
             self._admit_clients(turn)
         lost += self.client_socket.send(replies)
@@ -236,6 +255,8 @@ class Daemon:
 
     def _wait_ms(self) -> int:
         """Return how long the broker may wait for the next request."""
+        if self.node.overlap.is_flushing and self.store.check_flush():
+            return 0
         now_ms = self.clock.now_ms()
         wait_ms = self.node.wait_ms(now_ms)
         if self.peer_io is not None:

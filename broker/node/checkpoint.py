@@ -69,6 +69,14 @@ class Writes(NamedTuple):
     thinned: Sequence[tuple[int, bytes]] = ()
 
 
+def has_only_entries(writes: Writes) -> bool:
+    """Return whether `writes` only appends log entries, so that it can go into the journal.
+
+    Votes, truncations, checkpoints and thinned entries are rare and bypass the journal.
+    """
+    return writes.truncate_from is None and writes.hard is None and writes.checkpoint is None and not writes.thinned
+
+
 def take(state_machine: StateMachine, consensus: Consensus) -> Checkpoint:
     """Pack everything that has changed since the last checkpoint.
 

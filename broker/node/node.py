@@ -3,7 +3,7 @@
 The broker's main loop calls `Node.turn` once per iteration with everything received since the last call: client
 requests, messages from other nodes, and broken connections. The node processes all of it in memory and returns a
 `Turn`, which says what to broadcast, what to write to disk, and what to send after the write. The broker does these
-things in that order.
+things in that order. On a slow disk, a primary may go on while the write is flushed (`flush_overlap.py`).
 
 A primary (`_turn_as_primary`) handles requests, proposes the commands that are due (for expired leases, schedules and
 so on), answers waiting requests, and holds its replies in the `outbox` until a majority has the entries. It applies its
@@ -51,6 +51,7 @@ from .checkpoint_policy import CheckpointPolicy
 from .client_connections import ClientConnections
 from .declared_queues import DeclaredQueues
 from .fair_turn import handle_fairly
+from .flush_overlap import FlushOverlap
 from .housekeeping import RESUME_MS, Housekeeping
 from .internal_errors import InternalErrors
 from .log_time import LogTime
@@ -77,7 +78,8 @@ class Turn:
 
     `broadcasts` may be sent immediately. `peer_messages` and `replies` may be sent only after `writes` is on disk,
     because otherwise a crash could make the node forget a vote or an acknowledged message. With `may_reply_first`, the
-    replies need not wait, because they depend only on earlier entries that a majority has on disk.
+    replies need not wait, because they depend only on earlier entries that a majority has on disk. With
+    `may_flush_later`, nothing in the turn waits for the disk, so the next turn may start while it flushes.
     """
 
     broadcasts: list[RaftMessage]  # Messages for all nodes.
@@ -94,6 +96,7 @@ class Turn:
     deposed: bool
     revoked: list[bytes]  # Connections to close, because their keys were revoked or their clients were kicked.
     may_reply_first: bool = False
+    may_flush_later: bool = False
 
 
 class Node:
@@ -119,6 +122,7 @@ class Node:
         self.checkpoint_policy = CheckpointPolicy(raft.log, state_machine.state.applied, now_ms)
         self.floor_max = 1 << 62  # Log entries above this index are kept for a node that is receiving a snapshot.
         self.outbox = Outbox()
+        self.overlap = FlushOverlap(raft)
         self._slow_commits = SlowCommits(raft)
         self.event_buffer = EventBuffer(state_machine.state.last_event)
         self._primary_term = 0  # The term in which this node is acting as the primary, or 0 if it is a replica.
@@ -249,13 +253,17 @@ class Node:
         peer_messages: Sequence[RaftMessage] = (),
         broken: Sequence[int] = (),
         drained: bool = True,
+        has_flush_ended: bool = False,
     ) -> Turn:
         """Process everything that was received, and return what to write and send.
 
         `lost` lists the client connections to which a reply from the previous call could not be sent. `peer_messages`
         are the messages from other nodes, and `broken` lists the nodes whose connection broke. `drained` is true if no
-        message from another node is left in the sockets.
+        message from another node is left in the sockets. `has_flush_ended` is true if a flush that an earlier turn has
+        left running in the background is complete.
         """
+        if has_flush_ended:
+            self.overlap.count_flush()
         self.counters.turns += 1
         self.counters.heard += len(received)
         if self.housekeeping.away and (self._postponed or self.pauses_requests):
@@ -511,7 +519,7 @@ class Node:
         """Record that the last `turn` call's writes are on disk, and return the replies that can now be sent."""
         log = self.raft.log
         if log.stable < log.last:
-            self.raft.entries_durable(log.last)
+            self.overlap.count_flush()
         return self.outbox.release(log.commit, self.raft.confirmed_round) if self.outbox.held else []
 
     def close(self, now_ms: int) -> Turn:
@@ -530,6 +538,10 @@ class Node:
         applier = context.applier
         if applier.failed is not None and now_ms >= applier.failed.retry_ms:
             applier.failed = None
+        if self._awaits_commit and state.applied <= raft.log.commit:
+            # This turn writes a checkpoint. Announce the commit first, so that the replicas write their checkpoints at
+            # the same time. Otherwise the next requests would wait for one after the other.
+            raft.request_round()
         ready = raft.take_ready(now_ms, state.applied if self._primary_term or applier.failed else None)
         if not deposed:
             if ready.committed:
@@ -551,11 +563,15 @@ class Node:
             replies = self.outbox.release(raft.log.commit, raft.confirmed_round)
             replies += self._slow_commits.make_notices(self.around.listeners, now_ms)
         writes = checkpoint.Writes(ready.truncate_from, ready.entries, ready.hard, taken, thinned)
-        return Turn(
+        turn = Turn(
             ready.broadcasts, writes, ready.messages, replies, context.greeted, self._postponed, ready.snapshot_targets,
             self.about_node.crash, deposed, self.requests.take_revoked() if self.requests.revoked else [],
             may_reply_first=bool(self._primary_term and raft.peers) and not raft.is_alone,
         )  # fmt: skip
+        needs_disk = last or turn.peer_messages or turn.snapshot_targets
+        if turn.may_reply_first and not needs_disk:
+            turn.writes, turn.may_flush_later = self.overlap.plan(writes)
+        return turn
 
     def _take_checkpoint(self, now_ms: int, last: bool) -> checkpoint.Checkpoint | None:
         """Make a checkpoint if one is due.

@@ -5,7 +5,8 @@ longer needed, and its file is reused from the start. The period between two LMD
 identifies the current run by a random number, and only records with that number are valid. So the commit that makes a
 run's entries durable also invalidates its records, and no message can contain data that passes for a record.
 
-A record holds the entries of one iteration of the main loop. It starts on a new block, so a later write cannot tear it.
+A record holds the entries of one iteration of the main loop, and those that the primary has collected during the
+previous flush. It starts on a new block, so a later write cannot tear it.
 """
 
 from __future__ import annotations
@@ -16,8 +17,6 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple, Protocol
 
 from msgpack import Packer, unpackb
-
-from ..node.checkpoint import Writes
 
 BLOCK_BYTES: Final = 4096
 JOURNAL_BYTES: Final = 1 << 20  # The size of the journal. LMDB commits this much data in about a millisecond.
@@ -45,14 +44,6 @@ class Journaled(NamedTuple):
 
     records: int
     entries: dict[int, bytes]
-
-
-def has_only_entries(writes: Writes) -> bool:
-    """Return whether `writes` only appends log entries, so that it can go into the journal.
-
-    Votes, truncations, checkpoints and thinned entries are rare and bypass the journal.
-    """
-    return writes.truncate_from is None and writes.hard is None and writes.checkpoint is None and not writes.thinned
 
 
 class Journal:

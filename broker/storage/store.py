@@ -2,11 +2,14 @@
 
 `commit` atomically writes everything that one iteration of the main loop (a *turn*) has produced: a log truncation, new
 entries, Raft's term and vote, and a checkpoint if one is due. So a crash leaves the disk as it was either before or
-after a turn. The broker sends replies and votes only after `commit` has returned, and every guarantee depends on that.
+after a turn. Replies and votes that depend on a write leave only once it is durable. Every guarantee rests on that.
 
 A small write is made durable through the journal (`journal.py`), while the LMDB transaction stays open for the
 following turns. With `storage.durability = "interval"`, the transaction stays open without a journal, and `flush`
 commits it every `storage.interval_ms`. A power failure can then lose acknowledged changes.
+
+On a slow disk, the primary of a cluster may let the `Flusher` flush a journal record in the background. Every other
+write first waits for that flush.
 
 The state machine keeps only recent changes in memory, so it reads rows of the last checkpoint as it works (`row`,
 `rows`).
@@ -20,10 +23,11 @@ from __future__ import annotations
 
 import logging
 import os
+import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import lmdb
 import msgpack
@@ -33,7 +37,7 @@ from ...peers.commands import SaveValue, SetProtocol, Transact
 from ...peers.entry import CorruptEntry, Entry, decode, encode, payload_of
 from ...peers.raft.log import LOGGED_BYTES
 from ...peers.transport.messages import DiskReport
-from ..node.checkpoint import Writes
+from ..node.checkpoint import Writes, has_only_entries
 from ..node.turn_context import Counters
 from . import rows
 from .checkpoint_writer import log_floor, save
@@ -41,13 +45,16 @@ from .commit_stats import CommitStats
 from .data_file import cannot_open, check_readable
 from .data_folder import DATA, FolderLock, StartError
 from .disk_reserve import DiskReserve
-from .journal import Journal, has_only_entries
+from .journal import Journal
 from .journal_file import JournalFile, content_of, journaled, take_over
 from .owning_host import HOST
 from .rows import INDEX, OWN_ROWS, RUN, TABLES, CorruptRow, SavedState, Tables, put, seal, unseal
 from .snapshot_export import SnapshotExport
 from .snapshot_import import SnapshotImport, clear
 from .space_ahead import SpaceAhead
+
+if TYPE_CHECKING:
+    from .flusher import Flusher
 
 # How much larger than the configured limit the LMDB map is made, for the pages that LMDB copies during one write.
 HEADROOM_BYTES = 64 << 20
@@ -89,6 +96,8 @@ class Store:
         self._journal_file = JournalFile(folder)
         # Writes the journal's records until the next LMDB commit. It is None while no journal is in use.
         self._journal: Journal | None = None
+        self._flusher: Flusher | None = None  # Only the nodes of a cluster have one.
+        self._is_flushing = False  # Whether the flusher has the journal's latest record.
         # Whether a write has failed. The open LMDB transaction is then lost, and only the journal has its entries.
         self._has_failed = False
         self._lock = FolderLock(folder)
@@ -208,6 +217,8 @@ class Store:
     def write_number(self) -> int:
         """The number of writes to this disk. It never decreases, even after a crash."""
         records = 0 if self._journal is None else self._journal.records
+        if self._is_flushing:  # A power cut may still lose the latest record.
+            records -= 1
         return self._earlier_writes + int(self._env.info()["last_txnid"]) + records
 
     @contextmanager
@@ -241,16 +252,23 @@ class Store:
 
     # -- writing -------------------------------------------------------------------------------------------------------
 
-    def commit(self, writes: Writes) -> None:
-        """Make the writes of one loop iteration durable.
+    def commit(self, writes: Writes, may_flush_later: bool = False) -> bool:
+        """Write the changes of one loop iteration, and return whether everything that was written so far is durable.
 
-        Any error stops the node, because the disk's contents are then unknown.
+        That is always the case, unless `may_flush_later` allows a flush in the background. `check_flush` then tells
+        when it has ended. Any error stops the node, because the disk's contents are then unknown.
         """
         if self._read is not None:
             self._end_read()
         is_plain = has_only_entries(writes)
-        if is_plain and not writes.entries:
-            return
+        is_empty = is_plain and not writes.entries
+        if self._is_flushing:
+            if is_empty and may_flush_later:
+                return False
+            self._await_flush()
+        if is_empty:
+            return True
+
         txn = self._write = self._write or self._env.begin(write=True)
         try:
             if writes.truncate_from is not None:
@@ -282,11 +300,37 @@ class Store:
                     txn.put(INDEX.pack(index), raw, db=self._log)
                     self._open_bytes += len(raw)
             if is_plain and self._journal is not None and self._journal.add(writes.entries[0].index, encoded):
-                self.commits.commit(self._journal)
+                if may_flush_later and self._flusher is not None and self.commits.is_disk_slow:
+                    self._flusher.start(self._journal)
+                    self._is_flushing = True
+                else:
+                    started_s = time.perf_counter()  # This inlines `CommitStats.commit`, since every message waits.
+                    self._journal.commit()
+                    self.commits.count((time.perf_counter() - started_s) * 1000)
             elif self.durability != "interval" or self._open_bytes >= HEADROOM_BYTES // 2:
                 self._commit_open(has_news=True)
         except BaseException:
             self._fail(txn)
+            raise
+        return not self._is_flushing
+
+    def use_flusher(self, flusher: Flusher) -> None:
+        """Allow flushes in the background. The store closes the flusher."""
+        self._flusher = flusher
+
+    def check_flush(self) -> bool:
+        """Return whether no flush is running in the background any longer. Raises the error of a failed flush."""
+        if self._is_flushing and self._flusher is not None and self._flusher.has_ended:
+            self._await_flush()
+        return not self._is_flushing
+
+    def _await_flush(self) -> None:
+        assert self._flusher is not None
+        self._is_flushing = False
+        try:
+            self.commits.count(self._flusher.wait())
+        except BaseException:
+            self._fail(self._write)
             raise
 
     def _commit_open(self, has_news: bool) -> None:
@@ -306,6 +350,8 @@ class Store:
 
     def flush(self) -> None:
         """Commit the open transaction. With durability "interval", acknowledged changes reach the disk only here."""
+        if self._is_flushing:
+            self._await_flush()
         if (txn := self._write) is not None:
             try:
                 self._commit_open(has_news=False)
@@ -559,6 +605,8 @@ class Store:
             if not self._has_failed:
                 self._end_journal()
         finally:
+            if self._flusher is not None:
+                self._flusher.close()
             self._end_read()
             self._end_export()
             self._journal_file.close()

@@ -3,11 +3,12 @@
 `RaftLog` holds the indexes that Raft compares, and a cache of the latest entries. The entries themselves are on disk:
 `take_unwritten` gives new entries to the caller, and `source` reads old entries back. The indexes always satisfy:
 
-    floor <= applied <= commit <= last, and stable <= last
+    floor <= applied <= commit <= last, and stable <= written <= last
 
 Entries up to `floor` are deleted because a checkpoint of the state replaces them. A replica that needs them gets a
-snapshot. Entries up to `stable` are on this node's disk. Entries up to `commit` are on the disks of a majority and must
-never be truncated: `truncate` raises SafetyViolation, which stops the node before it loses acknowledged messages.
+snapshot. Entries up to `written` have been handed to this node's disk, and entries up to `stable` are flushed. Entries
+up to `commit` are on the disks of a majority, which need not include this node. They must never be truncated:
+`truncate` raises SafetyViolation, which stops the node before it loses acknowledged messages.
 Entries up to `applied` are in the state machine, so the cache may drop them once they are also on disk.
 """
 
@@ -60,6 +61,11 @@ class RaftLog:
     def last_term(self) -> int:
         return self._terms[-1]
 
+    @property
+    def written(self) -> int:
+        """The index of the last entry that has been handed to the disk. Its flush may still be running."""
+        return self.last - len(self.unwritten)
+
     def term_at(self, index: int) -> int | None:
         """Return the term of the entry at `index`, or None if the index is below `floor` or past the end of the log."""
         if not self.floor <= index <= self.last:
@@ -103,10 +109,10 @@ class RaftLog:
                 self._recent_bytes -= len(entry.payload) + ENTRY_BYTES
         del self._ends[index - self.floor - 1 :]
         self._recent_first = min(self._recent_first, index)
-        self.unwritten = [entry for entry in self.unwritten if entry.index < index]
-        if index <= self.stable:
+        if index <= self.written:
             self.truncated_from = index if self.truncated_from is None else min(self.truncated_from, index)
-            self.stable = index - 1
+        self.unwritten = [entry for entry in self.unwritten if entry.index < index]
+        self.stable = min(self.stable, index - 1)
         self.last = index - 1
         while len(self._starts) > 1 and self._starts[-1] > self.last:
             self._starts.pop()
@@ -117,6 +123,10 @@ class RaftLog:
         taken = self.truncated_from, self.unwritten
         self.truncated_from, self.unwritten = None, []
         return taken
+
+    def put_back(self, entries: Sequence[Entry]) -> None:
+        """Queue the entries that `take_unwritten` has just returned again, because the disk is still busy."""
+        self.unwritten[:0] = entries
 
     def entries(self, first: int, bytes_max: int) -> list[Entry]:
         """Return about `bytes_max` bytes of entries starting at `first`, and at least one entry if there is any."""

@@ -11,8 +11,7 @@ from typing import Any
 
 import msgpack
 
-from penstock.broker.node.checkpoint import Writes, unpack_consensus
-from penstock.broker.storage.journal import has_only_entries
+from penstock.broker.node.checkpoint import Writes, has_only_entries, unpack_consensus
 from penstock.broker.storage.rows import FORMAT
 from penstock.broker.storage.snapshot_export import chain
 from penstock.broker.storage.snapshot_import import BadSnapshot

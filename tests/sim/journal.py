@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from random import Random
 
-from penstock.broker.node.checkpoint import Writes
+from penstock.broker.node.checkpoint import Writes, has_only_entries
 from penstock.broker.storage import journal
-from penstock.broker.storage.journal import BLOCK_BYTES, RUN_BYTES, Journal, has_only_entries
+from penstock.broker.storage.journal import BLOCK_BYTES, RUN_BYTES, Journal
 from penstock.peers.entry import encode
 
 SIZE_BYTES = 24 * BLOCK_BYTES  # so small that it is often full
