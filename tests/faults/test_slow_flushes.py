@@ -1,7 +1,10 @@
 """Real nodes whose flushes are slow, with the settings that limits.md advises."""
 
+import os
+import signal
 import subprocess
 import threading
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -10,6 +13,9 @@ from kit.waiting import wait_until
 from powercut.power_cuts import COMPILE
 
 import penstock
+from faults.cluster import NODES
+from faults.slow_disks import Senders, SlowCluster
+from penstock.broker.storage.data_folder import JOURNAL
 from penstock.cli.local.private_cluster import PrivateCluster
 
 pytestmark = pytest.mark.slow
@@ -66,3 +72,55 @@ def test_a_new_key_and_a_large_first_request_work_while_the_primary_flushes(tmp_
             for each in busy:
                 each.result()
         delay.unlink()
+
+
+@pytest.fixture
+def slow_cluster(short: Path) -> Iterator[SlowCluster]:
+    with SlowCluster(short) as cluster:
+        cluster.whole()
+        yield cluster
+
+
+def test_a_flush_that_fails_in_the_background_stops_the_primary_and_loses_nothing(slow_cluster: SlowCluster) -> None:
+    with Senders(slow_cluster) as senders:
+        senders.await_progress()
+        primary = slow_cluster.primary()
+        slow_cluster.fail_flushes(primary)
+
+        assert slow_cluster.ended(primary) > 0
+        assert slow_cluster.has_flushed_in_background(primary)
+        assert "Input/output error" in slow_cluster.nodes[primary].log.read_text()
+        senders.await_progress()
+
+    slow_cluster.start(primary)
+    slow_cluster.lead(primary)
+    senders.check_stored()
+
+
+def test_sigterm_during_a_flush_in_the_background_stops_the_primary_cleanly(slow_cluster: SlowCluster) -> None:
+    with Senders(slow_cluster) as senders:
+        senders.await_progress()
+        primary = slow_cluster.primary()
+        daemon = slow_cluster.nodes[primary]
+        slow_cluster.hold_flush(primary)
+        os.kill(daemon.pid, signal.SIGTERM)
+        slow_cluster.release_flush(primary)
+
+        assert slow_cluster.ended(primary) == 0
+        assert "Traceback" not in daemon.log.read_text()
+        assert not (daemon.data / JOURNAL).exists()
+        senders.await_progress()
+
+    slow_cluster.start(primary)
+    slow_cluster.lead(primary)
+    senders.check_stored()
+
+
+def test_only_the_primary_flushes_in_the_background_and_never_for_a_single_sender(slow_cluster: SlowCluster) -> None:
+    with Senders(slow_cluster, count=1) as sender:
+        sender.await_progress(100)
+    assert not any(map(slow_cluster.has_flushed_in_background, NODES))
+
+    with Senders(slow_cluster) as senders:
+        senders.await_progress()
+    assert [*filter(slow_cluster.has_flushed_in_background, NODES)] == [slow_cluster.primary()]

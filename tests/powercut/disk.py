@@ -31,14 +31,15 @@ class Event(NamedTuple):
     name: Path
     other: Path
     data: bytes
+    is_background: bool  # Whether a thread other than the main one did it.
 
 
 def read_events(notes: Path) -> Iterator[Event]:
     with notes.open("rb") as file:
         while head := file.read(EVENT.size):
-            at_ns, inode, offset, size, kind, name_size, other_size, _ = EVENT.unpack(head)
+            at_ns, inode, offset, size, kind, name_size, other_size, is_background = EVENT.unpack(head)
             names = [Path(file.read(length).decode()) for length in (name_size, other_size)]
-            yield Event(at_ns, inode, offset, size, kind, names[0], names[1], file.read(size))
+            yield Event(at_ns, inode, offset, size, kind, names[0], names[1], file.read(size), bool(is_background))
 
 
 @dataclass

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from random import Random
 from typing import NamedTuple
 
@@ -13,6 +14,7 @@ WORK = "work"  # a queue
 LOG = "log"  # a topic; nobody consumes it, so nothing may be missing
 LARGE = "large"  # a queue whose jobs have an argument that is stored in two parts
 SIZES = (10, 10, 200, 3_000, 40_000)  # of messages
+SENDERS = 4
 
 
 def _large(name: bytes) -> bytes:
@@ -79,6 +81,23 @@ class History:
                 receipt.wait()
         confirmed_ns = time.monotonic_ns()
         self.facts += [Fact("published", LOG, name, begun_ns, confirmed_ns) for name in names]
+
+    def send_together(self, endpoints: Sequence[str], count: int) -> None:
+        """Let several clients publish `count` messages each. Every client waits for each of its confirmations."""
+
+        def send_each(first: int) -> None:
+            with penstock.connect(endpoints, retry_for=60) as client, client.producer(LOG) as producer:
+                for number in range(first, first + count):
+                    name = b"%d" % number
+                    begun_ns = time.monotonic_ns()
+                    producer.send(name).wait()
+                    self.facts.append(Fact("published", LOG, name, begun_ns, time.monotonic_ns()))
+
+        firsts = [self._count + sender * count for sender in range(SENDERS)]
+        self._count += SENDERS * count
+        with ThreadPoolExecutor(SENDERS) as threads:
+            for sending in [threads.submit(send_each, first) for first in firsts]:
+                sending.result()
 
     def violations(self, endpoints: Sequence[str], cut_ns: int, begun_ns: int) -> list[str]:
         """What the broker at `endpoints` has forgotten or made up, if its power was cut after `cut_ns`, at the latest

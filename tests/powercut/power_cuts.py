@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import shutil
 import subprocess
+import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from random import Random
+from typing import NamedTuple
 
 from faults.cluster import NODES, Cluster
 from faults.workers import TESTS, daemon_at
@@ -19,10 +21,13 @@ from penstock.broker.node.checkpoint_policy import KEPT_ENTRIES
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.cli.local.processes import PENSTOCK
 from powercut import image
-from powercut.disk import Disk
+from powercut.disk import SYNC, Disk, read_events
 from powercut.history import LOG, History
 
 SETTINGS = "[limits]\ncheckpoint_entries = 40\n"
+# How long each node's syncs take. The primary's are the slowest, so that a replica often answers before they end.
+SLOW_PRIMARY = 1
+DELAYS_MS = {SLOW_PRIMARY: 5, 2: 2, 3: 2}
 COMPILER = "cc"
 COMPILE = (COMPILER, "-shared", "-fPIC", "-O2", "-o")
 
@@ -34,27 +39,52 @@ def make_recorder(folder: Path) -> Path:
     return library
 
 
-def record(daemon: PrivateDaemon, library: Path, program: Sequence[str] = PENSTOCK) -> Path:
+def record(daemon: PrivateDaemon, library: Path, program: Sequence[str] = PENSTOCK, delay_ms: int = 0) -> Path:
     """Have the recorder note what this broker writes from its start on. Returns the file with the notes."""
     notes = daemon.folder / "notes"
-    variables = {"LD_PRELOAD": library, "PENSTOCK_RECORD_FOLDER": daemon.data, "PENSTOCK_RECORD_FILE": notes}
+    variables = {
+        "LD_PRELOAD": library,
+        "PENSTOCK_RECORD_FOLDER": daemon.data,
+        "PENSTOCK_RECORD_FILE": notes,
+        "PENSTOCK_RECORD_DELAY_MS": delay_ms,
+    }
     daemon.program = ["env", f"PYTHONPATH={TESTS}", *(f"{name}={value}" for name, value in variables.items()), *program]
     return notes
+
+
+class Outage(NamedTuple):
+    """A time in which one replica was stopped. `witness` is the other replica."""
+
+    begun_ns: int
+    ended_ns: int
+    witness: PrivateDaemon
+
+    def covers(self, at_ns: int) -> bool:
+        return self.begun_ns <= at_ns <= self.ended_ns
 
 
 class Recording:
     """What brokers wrote and what clients saw. The brokers are stopped now; `folder` has their data and settings."""
 
-    def __init__(self, nodes: Sequence[PrivateDaemon], notes: Sequence[Path], history: History) -> None:
+    def __init__(
+        self, nodes: Sequence[PrivateDaemon], notes: Sequence[Path], history: History, outage: Outage | None = None
+    ) -> None:
         self.nodes = nodes
         self.history = history
         self._notes = notes
+        self._outage = outage
         for disk, daemon in zip(self._disks(), nodes, strict=True):
             disk.advance(2**63)
             disk.check(daemon.data)
 
     def _disks(self) -> list[Disk]:
         return [Disk(daemon.data, notes) for daemon, notes in zip(self.nodes, self._notes, strict=True)]
+
+    def _nodes_to_start(self, cut_ns: int) -> Sequence[PrivateDaemon]:
+        """Any majority must have all that was confirmed. An outage's witness could hide that the primary lost some."""
+        if self._outage is None or not self._outage.covers(cut_ns):
+            return self.nodes
+        return [daemon for daemon in self.nodes if daemon is not self._outage.witness]
 
     def failures(self, images: int, seed: int, alone: bool = False) -> Iterator[str]:
         """Cut the power `images` times and start again. `alone`: of one node only. Yields what went wrong."""
@@ -65,6 +95,8 @@ class Recording:
             [at_ns for disk in disks for at_ns in disk.written_ns],
             [at_ns for disk in disks for at_ns in disk.renamed_ns],
         ]
+        if self._outage is not None:  # Half of the cuts follow a confirmation that needed the primary's own flush.
+            moments_ns += [[*filter(self._outage.covers, moments_ns[0])]] * len(moments_ns)
         cuts_ns = [random.choice(random.choice(moments_ns)) for _ in range(images)]
         for cut_ns in sorted(cuts_ns):
             victim = random.choice(disks) if alone else None
@@ -79,7 +111,7 @@ class Recording:
                 else:
                     disk.write_now(daemon.data)
             try:
-                with served(self.nodes) as endpoints:
+                with served(self._nodes_to_start(cut_ns)) as endpoints:
                     found = self.history.violations(endpoints, cut_ns, begun_ns)
             except (AssertionError, penstock.PenstockError) as fault:
                 found = [str(fault)]
@@ -149,6 +181,39 @@ def record_three(folder: Path, seed: int, rounds: int) -> Recording:
         cluster.alike()
         cluster.stop(*NODES)
     return Recording([*cluster.nodes.values()], notes, history)
+
+
+def record_slow_three(folder: Path, seed: int, rounds: int) -> Recording:
+    """A cluster with slow disks and several senders, so its primary flushes in the background.
+
+    One replica is stopped for a while. The primary's own flush is then needed for a majority.
+    """
+    cluster = Cluster(folder, SETTINGS)
+    history = History(seed)
+    library = make_recorder(folder)
+    notes = {node: record(daemon, library, delay_ms=DELAYS_MS[node]) for node, daemon in cluster.nodes.items()}
+    stopped, witness = cluster.replicas(SLOW_PRIMARY)
+
+    with cluster:
+        cluster.lead(SLOW_PRIMARY)
+        with penstock.connect(cluster.endpoints, retry_for=60) as client:
+            history.create(client)
+        history.send_together(cluster.endpoints, rounds // 4)
+
+        cluster.stop(stopped)
+        begun_ns = time.monotonic_ns()
+        history.send_together(cluster.endpoints, rounds // 2)
+        outage = Outage(begun_ns, time.monotonic_ns(), cluster.nodes[witness])
+
+        cluster.start(stopped)
+        history.send_together(cluster.endpoints, rounds // 4)
+        cluster.alike()
+        cluster.stop(*NODES)
+
+    events = read_events(notes[SLOW_PRIMARY])
+    background_ns = [event.at_ns for event in events if event.kind == SYNC and event.is_background]
+    assert any(map(outage.covers, background_ns)), "the primary never flushed in the background during the outage"
+    return Recording([*cluster.nodes.values()], [*notes.values()], history, outage)
 
 
 def _leave_an_entry(cluster: Cluster, history: History, client: penstock.Client) -> None:

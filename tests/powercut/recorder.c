@@ -2,7 +2,8 @@
 
    PENSTOCK_RECORD_FOLDER is the folder, PENSTOCK_RECORD_FILE gets the events (`struct event`, then two names and data).
    fsync and fdatasync only leave a note: the images after power cuts are made from the notes, not from the disk. The
-   calls are made by number, since the functions with these names are the ones below. */
+   calls are made by number, since the functions with these names are the ones below.
+   With PENSTOCK_RECORD_DELAY_MS, each sync takes that long, and makes nothing durable until then. */
 
 #define _GNU_SOURCE
 #include <errno.h>
@@ -25,16 +26,19 @@ enum { FILES_MAX = 1 << 16, PARTS_MAX = 1024 };
 
 struct event {
     uint64_t at_ns, inode, offset, size;
-    uint32_t kind, name_size, other_size, reserved;
+    uint32_t kind, name_size, other_size, is_background; /* whether a thread other than the main one did it */
 };
 
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 static const char *root;
 static int notes = -1;
+static int delay_ms;
 static char watched[FILES_MAX]; /* by file descriptor: 0, WRITE, or SYNCED_WRITE if it was opened with O_DSYNC */
 
 __attribute__((constructor)) static void begin(void) {
     const char *file = getenv("PENSTOCK_RECORD_FILE");
+    const char *delay = getenv("PENSTOCK_RECORD_DELAY_MS");
+    if (delay) delay_ms = atoi(delay);
     root = getenv("PENSTOCK_RECORD_FOLDER");
     if (file && root)
         notes = syscall(SYS_openat, AT_FDCWD, file, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0600);
@@ -44,7 +48,8 @@ static void note(int kind, uint64_t inode, uint64_t offset, const char *name, co
                  const struct iovec *data, int parts, size_t size) {
     struct timespec now;
     clock_gettime(CLOCK_MONOTONIC, &now);
-    struct event event = {now.tv_sec * 1000000000ull + now.tv_nsec, inode, offset, size, kind, strlen(name), strlen(other), 0};
+    struct event event = {now.tv_sec * 1000000000ull + now.tv_nsec, inode, offset, size, kind, strlen(name), strlen(other),
+                          syscall(SYS_gettid) != getpid()};
     struct iovec all[PARTS_MAX + 3] = {
         {&event, sizeof event}, {(void *)name, event.name_size}, {(void *)other, event.other_size}};
     int count = 3;
@@ -176,6 +181,7 @@ int posix_fallocate64(int descriptor, off_t offset, off_t size) { return posix_f
 
 static int synced(int descriptor, long call) {
     if (descriptor < 0 || descriptor >= FILES_MAX || !watched[descriptor]) return syscall(call, descriptor);
+    if (delay_ms) usleep(delay_ms * 1000); /* Other threads may write meanwhile, so the lock is not held. */
     pthread_mutex_lock(&lock);
     note(SYNC, inode_of(descriptor), 0, "", "", 0, 0, 0);
     pthread_mutex_unlock(&lock);

@@ -9,7 +9,7 @@ import time
 import click
 from faults.conftest import a_folder
 
-from powercut.power_cuts import record_one, record_three
+from powercut.power_cuts import record_one, record_slow_three, record_three
 
 ROUNDS = 400
 
@@ -24,6 +24,8 @@ def main() -> int:
         ("one broker", record_one, options.images, False),
         ("all nodes of three", record_three, options.images // 3, False),
         ("one node of three", record_three, options.images // 3, True),
+        ("all nodes of three with slow disks", record_slow_three, options.images // 3, False),
+        ("one node of three with slow disks", record_slow_three, options.images // 3, True),
     ):
         began = time.monotonic()
         with a_folder() as folder:

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 from faults.conftest import a_folder
 
-from powercut.power_cuts import COMPILER, record_one, record_three
+from powercut.power_cuts import COMPILER, record_one, record_slow_three, record_three
 
 pytestmark = pytest.mark.skipif(shutil.which(COMPILER) is None, reason="the recorder needs a C compiler")
 
@@ -34,6 +34,13 @@ def test_a_daemon_starts_after_a_power_cut_with_all_that_it_confirmed(folder: Pa
 @pytest.mark.parametrize("alone", [False, True], ids=["all nodes", "one node"])
 def test_a_cluster_goes_on_after_a_power_cut_with_all_that_it_confirmed(folder: Path, alone: bool) -> None:
     assert [*record_three(folder, seed=1, rounds=60).failures(images=3, seed=1, alone=alone)] == []
+
+
+@pytest.mark.long_except("all nodes")
+@pytest.mark.slow
+@pytest.mark.parametrize("alone", [False, True], ids=["all nodes", "one node"])
+def test_a_power_cut_during_flushes_in_the_background_loses_nothing_confirmed(folder: Path, alone: bool) -> None:
+    assert [*record_slow_three(folder, seed=1, rounds=60).failures(images=3, seed=1, alone=alone)] == []
 
 
 @pytest.mark.long
