@@ -3,7 +3,7 @@
 If the primary waited for each flush of a slow disk, new requests and the replicas' answers would wait too. So a turn
 that only appends log entries may leave its flush to the background. The following turns broadcast their entries at
 once, but keep them in memory until that flush has ended, because only the journal's last record may be incomplete (rule
-38). The primary counts itself towards the majority only for entries whose flush has ended.
+38). The primary counts itself towards the majority, and replies, only once its own flush of an entry has ended.
 
 Any other turn, such as one with a vote, a truncation or a checkpoint, waits for the running flush. It then writes the
 collected entries together with its own changes.

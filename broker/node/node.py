@@ -560,7 +560,9 @@ class Node:
         replies = context.replies
         if self._primary_term and (raft.peers or self.outbox.held):
             self.outbox.put(raft.log.last, raft.round, replies, context.reply_bytes - self.outbox.held_bytes)
-            replies = self.outbox.release(raft.log.commit, raft.confirmed_round)
+            # The replicas alone may be a majority, but a backup of the primary must have all that it has confirmed.
+            confirmed_index = min(raft.log.commit, raft.log.stable)
+            replies = self.outbox.release(confirmed_index, raft.confirmed_round)
             replies += self._slow_commits.make_notices(self.around.listeners, now_ms)
         writes = checkpoint.Writes(ready.truncate_from, ready.entries, ready.hard, taken, thinned)
         turn = Turn(

@@ -10,10 +10,12 @@ from ..node.turn_context import Counters
 from ..state.job_figures import BOUNDS_MS
 
 SLOW_MS: Final = 250  # A commit counts as slow above this time, which is a quarter of the default election timeout.
-# A disk counts as slow once LONG_COMMITS_MIN commits in a row have taken LONG_MS. On a faster disk, handing a flush to
-# another thread costs more than it gains.
-LONG_MS: Final = 1.0
-LONG_COMMITS_MIN: Final = 4
+# Flushing in the background pays once OVERLAP_COMMITS commits in a row have taken a time between these limits. On a
+# faster disk, the second thread costs more than it gains. On a slower disk, a write that first has to wait for the
+# running flush would keep the primary silent for so long that its clients look for another node.
+OVERLAP_MIN_MS: Final = 1.0
+OVERLAP_MAX_MS: Final = 100.0
+OVERLAP_COMMITS: Final = 4
 WARN_S: Final = 60.0  # The minimum interval between warnings.
 
 logger = logging.getLogger("penstock.store")
@@ -26,7 +28,7 @@ class CommitStats:
         self.counters = counters
         self._warned_s = -WARN_S
         self._bucket = 0  # The histogram bucket (an index into BOUNDS_MS) of the last commit.
-        self._long_commits = 0  # How many of the latest commits in a row have taken at least LONG_MS.
+        self._overlap_streak = 0  # How many of the latest commits in a row were within the limits for an overlap.
 
     def commit(self, txn: Any) -> None:
         """Commit the transaction, which is durable once this method returns."""
@@ -35,15 +37,15 @@ class CommitStats:
         self.count((time.perf_counter() - start_s) * 1000)
 
     @property
-    def is_disk_slow(self) -> bool:
-        """Whether flushes take so long that the node has something better to do than to wait for them."""
-        return self._long_commits >= LONG_COMMITS_MIN
+    def favours_overlap(self) -> bool:
+        """Whether the disk's speed makes it worth flushing in the background."""
+        return self._overlap_streak >= OVERLAP_COMMITS
 
     def count(self, ms: float) -> None:
         """Record a commit that has taken `ms` milliseconds."""
         counters = self.counters
         counters.commits += 1
-        self._long_commits = self._long_commits + 1 if ms >= LONG_MS else 0
+        self._overlap_streak = self._overlap_streak + 1 if OVERLAP_MIN_MS <= ms <= OVERLAP_MAX_MS else 0
         # This inlines `Histogram.add`, because every message waits for a commit. The search starts at the last commit's
         # bucket, since most commits take about the same time.
         times, at = counters.commit_times, self._bucket

@@ -300,7 +300,7 @@ class Store:
                     txn.put(INDEX.pack(index), raw, db=self._log)
                     self._open_bytes += len(raw)
             if is_plain and self._journal is not None and self._journal.add(writes.entries[0].index, encoded):
-                if may_flush_later and self._flusher is not None and self.commits.is_disk_slow:
+                if may_flush_later and self._flusher is not None and self.commits.favours_overlap:
                     self._flusher.start(self._journal)
                     self._is_flushing = True
                 else:

@@ -17,7 +17,7 @@ from penstock.broker.commands.state_machine import StateMachine
 from penstock.broker.node import checkpoint
 from penstock.broker.node.checkpoint import Writes
 from penstock.broker.node.flush_overlap import NO_WRITES
-from penstock.broker.storage.commit_stats import LONG_COMMITS_MIN, LONG_MS
+from penstock.broker.storage.commit_stats import OVERLAP_COMMITS, OVERLAP_MIN_MS
 from penstock.broker.storage.data_folder import JOURNAL
 from penstock.broker.storage.flusher import Flusher
 from penstock.broker.storage.journal import RECORD_BYTES
@@ -30,7 +30,7 @@ from penstock.protocol.version import PROTOCOL
 MAP_BYTES = 64 << 20
 CONFIRMED = [b"", b"confirmed"]  # The payloads that are durable before each test.
 FLUSHING_INDEX = len(CONFIRMED) + 1
-SLOW_DISK_MS = (LONG_MS,) * LONG_COMMITS_MIN
+SLOW_DISK_MS = (OVERLAP_MIN_MS,) * OVERLAP_COMMITS
 
 
 def append(index: int, payload: bytes) -> Writes:
@@ -206,8 +206,13 @@ def test_a_failed_flush_is_raised_by_a_waiting_write_which_then_writes_nothing(n
 
 @pytest.mark.parametrize(
     ("earlier_commits_ms", "may_flush_later"),
-    [((*SLOW_DISK_MS, LONG_MS / 10), True), ((LONG_MS / 10, *SLOW_DISK_MS[1:]), True), (SLOW_DISK_MS, False)],
-    ids=["a fast disk", "too few slow commits", "a turn that needs the disk"],
+    [
+        ((*SLOW_DISK_MS, OVERLAP_MIN_MS / 10), True),
+        ((OVERLAP_MIN_MS / 10, *SLOW_DISK_MS[1:]), True),
+        (SLOW_DISK_MS, False),
+        ((*SLOW_DISK_MS, 300), True),
+    ],
+    ids=["a fast disk", "too few slow commits", "a turn that needs the disk", "a very slow disk"],
 )
 def test_the_second_thread_is_not_used_where_it_does_not_pay(
     node: Node, earlier_commits_ms: tuple[float, ...], may_flush_later: bool

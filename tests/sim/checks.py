@@ -369,6 +369,8 @@ class Checks:
         index = body.get("index")
         if index is not None and index > self.proven:
             self._durable(host, index, f"primary {host.node} acknowledges")
+        if index is not None and index > host.disk.last:
+            raise Broken("confirmed before fsync", f"primary {host.node} confirms {index}, which its backup would lack")
         if "lag_ms" in body:
             self._local(host, body)
 

@@ -42,6 +42,7 @@ class Disk(MemoryDisk):
         self.damaged: set[int] = set()  # entries that were not as they were written, and must never be believed
         self.repaired: list[int] = []  # The repaired entries that have not been checked yet.
         self.journal = SimulatedJournal()
+        self.flushing: Writes | None = None  # What is being flushed in the background. It is not in `log` yet.
 
     def term_at(self, index: int) -> int | None:
         """The term of an entry that is held, also of one that is in the checkpoint by now."""
@@ -63,6 +64,27 @@ class Disk(MemoryDisk):
     # -- what a node does with it -------------------------------------------------------------------------------------
 
     def commit(self, writes: Writes) -> None:
+        self.end_flush()
+        self._store(writes)
+        if writes.entries or not has_only_entries(writes):
+            self.journal.commit(writes, [self.log.get(entry.index, b"") for entry in writes.entries])
+
+    def start_flush(self, writes: Writes) -> bool:
+        """Start to flush these entries in the background. Return False if they do not fit into the journal."""
+        if not self.journal.start_flush(writes.entries[0].index, [*map(encode, writes.entries)]):
+            return False
+        self.flushing = writes
+        return True
+
+    def end_flush(self) -> None:
+        """Complete the flush in the background, if there is one. As in `Store`, every other write does this first."""
+        writes = self.flushing
+        if writes is not None:
+            self.flushing = None
+            self._store(writes)
+            self.journal.end_flush(writes.entries[0].index, [*map(encode, writes.entries)])
+
+    def _store(self, writes: Writes) -> None:
         if writes.truncate_from is not None:
             assert writes.truncate_from > self.floor, (writes.truncate_from, self.floor)
             self.last = writes.truncate_from - 1
@@ -73,7 +95,6 @@ class Disk(MemoryDisk):
         if writes.entries or not has_only_entries(writes):
             self.write_number += 1
             self.reports |= self._new_reports
-            self.journal.commit(writes, [self.log.get(entry.index, b"") for entry in writes.entries])
         for entry in writes.entries:
             assert entry.index == self.last + 1, (entry.index, self.last)
             self.last = entry.index
@@ -86,10 +107,12 @@ class Disk(MemoryDisk):
         self.write_number += 1
 
     def replace_entry(self, index: int, raw: bytes) -> None:
+        self.end_flush()
         super().replace_entry(index, raw)
         self.repaired.append(index)
 
     def keep_disks(self, disks: dict[int, int]) -> None:
+        self.end_flush()
         self.disks = dict(disks)
         self.write_number += 1
 
@@ -100,6 +123,7 @@ class Disk(MemoryDisk):
         self._new_reports = dict(reports)
 
     def export(self) -> Export:
+        self.end_flush()
         return Export(self)
 
     def open_import(self, size_bytes: int) -> Incoming:

@@ -30,6 +30,9 @@ class Host:
         self.slow_ms = 0  # a write takes up to so long
         self.flush_ms = 0  # Each flush takes exactly this long.
         self.stalled_until_ms = 0  # No flush ends before this time.
+        self.background_ms = 0  # A flush in the background takes up to this long. With 0, the disk is too fast for it.
+        self.flush_end_ms = 0  # When the flush in the background ends.
+        self.collected_count = 0  # How many entries of earlier turns wait for that flush.
         self.channels: dict[bytes, Channel] = {}
         self.probed, self.probes = (0, 0), 0  # life and term in which it was probed, how often
         self.term = self.commit = self.applied = 0  # of this life, for the checks

@@ -62,9 +62,17 @@ class SimulatedJournal:
         elif self._journal.records:
             self.begin_run()
 
+    def start_flush(self, index: int, encoded: list[bytes]) -> bool:
+        """Write a record without flushing it. Return False if it does not fit."""
+        return self._journal.add(index, encoded)
+
+    def end_flush(self, index: int, encoded: list[bytes]) -> None:
+        self._journal.commit()
+        self._confirmed.update(enumerate(encoded, index))
+
     def tear(self, writes: Writes) -> None:
         """The node crashes while it writes this turn."""
-        if writes.entries and has_only_entries(writes):
+        if writes.entries and has_only_entries(writes) and not self._file.written:
             self._journal.add(writes.entries[0].index, [*map(encode, writes.entries)])
 
     def recover(self) -> str:

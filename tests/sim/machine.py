@@ -162,6 +162,10 @@ class Machine:
             self.wires.received or self.wires.broken or self.unsent or (self.clients and not self.node.pauses_requests)
         )
 
+    @property
+    def _has_flush_ended(self) -> bool:
+        return self.node.overlap.is_flushing and self.disk.flushing is None
+
     def turn(self, now_ms: int) -> Turn:
         """Take everything in, see what falls due, say what came of it."""
         turn = self._turn(now_ms)
@@ -194,7 +198,7 @@ class Machine:
             received, self.clients, self.postponed = self.postponed + self.clients, [], []
         lost, self.unsent = self.unsent, []
         peer_messages, broken, drained = self.peer_io.receive(now_ms)
-        turn = self.node.turn(now_ms, received, lost, peer_messages, broken, drained)
+        turn = self.node.turn(now_ms, received, lost, peer_messages, broken, drained, self._has_flush_ended)
         self.postponed += turn.postponed
         return turn
 
@@ -219,6 +223,6 @@ class Machine:
         return messages
 
     def wait_ms(self, now_ms: int) -> int:
-        if self.postponed and not self.node.pauses_requests:
+        if self._has_flush_ended or (self.postponed and not self.node.pauses_requests):
             return 0
         return min(self.node.wait_ms(now_ms), self.peer_io.wait_ms(now_ms))

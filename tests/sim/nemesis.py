@@ -26,6 +26,7 @@ REFUSED_MS = 1500  # until a node with an older copy of its disk has stopped,
 REFUSED_WRITES = 3  # and so many writes: it starts, asks the others, and may write once more before they answer
 NODES_MAX = 9  # that ever join a world
 VOTERS_MAX = 5
+BACKGROUND_MS = (0, 2, 10, 40, 200)
 ACKED_BEFORE_STORM = 15
 STORM_START_MAX_MS = 4_000
 
@@ -80,12 +81,21 @@ class Nemesis:
         """The world is there: the first blow falls in a while."""
         for host in self.world.hosts.values():
             host.offset_ms += self.random.randrange(100_000)
+        self._vary_flushes()
         # A storm that starts at once often keeps the queues from being created, and then tests only consensus.
         first = self.strike if self.random.random() < 0.25 else self._strike_when_in_use
         self.world.at(self.random.randrange(3000), first)
         if self.world.seed % 4 == 3:
             self.world.at(500, self._bug)
         self.world.at(1000, self._probe)
+
+    def _vary_flushes(self) -> None:
+        """Choose how long each node's flushes take in the background, and choose again in a while."""
+        if self.stopped:
+            return
+        for host in self.world.hosts.values():
+            host.background_ms = self.world.turns.random.choice(BACKGROUND_MS)
+        self.world.at(self.world.now_ms + 2_000, self._vary_flushes)
 
     def _strike_when_in_use(self) -> None:
         if self.world.checks.acked >= ACKED_BEFORE_STORM or self.world.now_ms >= STORM_START_MAX_MS:
@@ -139,6 +149,7 @@ class Nemesis:
         world.elected = world.voted = lambda host: None
         for host in world.hosts.values():
             host.slow_ms = 0
+            host.background_ms = min(host.background_ms, 2)
             host.disk.is_full = False
             world.set_clock(host, 0)
             host.paused_until_ms = min(host.paused_until_ms, world.now_ms)

@@ -7,6 +7,7 @@ from unittest.mock import patch
 
 import msgpack
 
+from penstock.broker.node.checkpoint import has_only_entries
 from penstock.broker.state.sessions import Answer
 from penstock.peers.commands import ExpireLease, FireSchedule
 
@@ -17,6 +18,7 @@ OUTBOX = "penstock.broker.node.outbox.Outbox"
 RECEIVER = "penstock.broker.replication.snapshot_transfer.SnapshotReceiver"
 RAFT = "penstock.peers.raft.core.Raft"
 IDENTITIES = "penstock.peers.transport.node_identity.NodeIdentities"
+OVERLAP = "penstock.broker.node.flush_overlap.FlushOverlap"
 JOURNAL = "penstock.broker.storage.journal"
 FOREVER = 1 << 62
 
@@ -256,3 +258,31 @@ def _(right, thinning, index):
 @plant("a lagging node accepts a thinned copy", 25, "penstock.broker.node.node.Node.admits_copy", "survivors")
 def _(right, node, index, thinned_at):
     return right(node, index, 0)
+
+
+# -- flushes in the background -----------------------------------------------------------------------------------------
+
+
+@plant("a primary counts a flush before it has ended", 1, f"{OVERLAP}.note_flushing")
+def _(right, overlap):
+    overlap.count_flush()
+    right(overlap)
+
+
+@plant("the end of a flush also counts the entries that were collected meanwhile", 1, f"{OVERLAP}.count_flush")
+def _(right, overlap):
+    right(overlap)
+    overlap._raft.entries_durable(overlap._raft.log.last)
+
+
+@plant("a primary writes to its journal during a flush", 38, f"{OVERLAP}.plan")
+def _(right, overlap, writes):
+    return (writes, True) if overlap.is_flushing and has_only_entries(writes) else right(overlap, writes)
+
+
+@plant("a primary confirms what only the replicas have flushed", 1, f"{NODE}._end_turn")
+def _(right, node, *args, **flags):
+    turn = right(node, *args, **flags)
+    if turn.may_reply_first:
+        turn.replies += node.outbox.release(node.raft.log.commit, node.raft.confirmed_round)
+    return turn

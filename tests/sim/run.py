@@ -18,9 +18,9 @@ import click
 
 from .features import FEATURES
 from .plan import Outcome, run
-from .tally import COMMON, MERGING, THINNING, Tally
+from .tally import BACKGROUND, COMMON, MERGING, THINNING, Tally
 
-COUNTED = (COMMON, MERGING, THINNING, *sorted(feature.name for feature in FEATURES))
+COUNTED = (COMMON, MERGING, THINNING, BACKGROUND, *sorted(feature.name for feature in FEATURES))
 COMPLETE_SEEDS = 100  # In a run of this many seeds, every feature must succeed.
 EXTRA_SEEDS = 100  # At most this many further seeds give the features that have not succeeded another chance.
 ID_DIGITS = 7  # of the commit's id: so many that two commits hardly ever share seeds, and short enough to type

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 COMMON, MERGING, THINNING = "every seed", "merging", "thinning"  # They count like the features of `features/`.
+BACKGROUND = "flushes in the background"
 TRIES_MIN = 100  # A request that was tried less often may have failed by chance.
 
 

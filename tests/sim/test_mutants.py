@@ -41,6 +41,9 @@ FOUND_SOON = (
     "clients are not told about a slow commit",
     "a message that is still arriving counts as silence",
     "arriving bytes confirm the primary's entries",
+    "a primary counts a flush before it has ended",
+    "a primary writes to its journal during a flush",
+    "a primary confirms what only the replicas have flushed",
 )
 
 

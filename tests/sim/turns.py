@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+from random import Random
 from typing import TYPE_CHECKING
 
+from penstock.broker.node.checkpoint import Writes, has_only_entries
 from penstock.broker.node.node import Turn
+from penstock.broker.storage.commit_stats import OVERLAP_MAX_MS
 from penstock.broker.storage.data_folder import StartError
 from penstock.broker.storage.rows import CorruptRow
 from penstock.peers.entry import CorruptEntry
@@ -14,11 +18,13 @@ from penstock.protocol import wire
 from .checks import Broken
 from .host import Host
 from .machine import Machine
+from .tally import BACKGROUND
 
 if TYPE_CHECKING:
     from .world import World
 
 TURNS_MAX = 150_000  # of one run: more is a storm of messages
+POWER_CUT_CHANCE = 0.02  # This applies to each flush in the background, in the seeds in which turns may crash.
 
 
 class Turns:
@@ -27,6 +33,7 @@ class Turns:
     def __init__(self, world: World) -> None:
         self.world = world
         self.count = 0
+        self.random = Random(f"{world.seed} flushes")
 
     def call(self, host: Host) -> None:
         """Let it have a turn at this moment."""
@@ -59,12 +66,13 @@ class Turns:
         except StartError as fault:
             self.world.refuse(host, fault)
             return
-        self.world.checks.turn(host, turn)
+        news = self._find_news(host, machine, turn)
+        self.world.checks.turn(host, news)
         if self._crashes(host, "before anything of the turn left"):
             return
         early = machine.publish(turn)
         if early or (turn.may_reply_first and turn.replies):
-            self.world.checks.shown(host, turn)
+            self.world.checks.shown(host, news)
         for message in early:
             self.world.broadcast(host, message)
         if turn.may_reply_first and not self._answer(host, machine, turn.replies):
@@ -74,14 +82,69 @@ class Turns:
         if self._crashes(host, "while it wrote"):
             self._tear(host, turn)
             return
+        if turn.may_flush_later and self._flush_later(host, turn.writes):
+            machine.node.overlap.note_flushing()
+            self.world.checks.written(host, turn)
+            if not self._crashes(host, "with a flush running"):
+                self._end_turn(host, machine, turn)
+            return
+        self._write(host, turn)
+
+    def _find_news(self, host: Host, machine: Machine, turn: Turn) -> Turn:
+        """Return the turn with the entries that it has appended, whether they are written now or later."""
+        collected = machine.raft.log.unwritten
+        if not (collected or host.collected_count):
+            return turn
+        entries = [*turn.writes.entries, *collected]
+        if turn.may_reply_first:  # Otherwise, a new primary may have replaced the collected entries.
+            entries = entries[host.collected_count :]
+        host.collected_count = len(collected)
+        return replace(turn, writes=turn.writes._replace(entries=entries))
+
+    def _flush_later(self, host: Host, writes: Writes) -> bool:
+        """Start a flush in the background if the disk is slow, and return whether one is running."""
+        world = self.world
+        if not has_only_entries(writes) or (host.disk.flushing is not None and writes.entries):
+            raise Broken("write during a flush", f"node {host.node} does not wait for its disk (rules 1, 38)")
+        if host.disk.flushing is not None:
+            return True
+
+        longest_ms = max(host.background_ms, host.slow_ms)
+        end_ms = max(world.now_ms + host.flush_ms, host.stalled_until_ms)
+        if longest_ms:
+            end_ms += self.random.randint(1, longest_ms)
+        does_it_pay = end_ms > world.now_ms and host.flush_ms <= OVERLAP_MAX_MS
+        if not does_it_pay or not writes.entries or not host.disk.start_flush(writes):
+            return False
+
+        world.note(host.node, "flushes", f"up to {writes.entries[-1].index} until {end_ms / 1000:.3f}")
+        host.flush_end_ms = end_ms
+        world.at(end_ms, self._end_flush, host, host.life, writes)
+        if self.random.random() < POWER_CUT_CHANCE:
+            world.at(self.random.randrange(world.now_ms, end_ms), self._cut_power, host, host.life)
+        return True
+
+    def _cut_power(self, host: Host, life: int) -> None:
+        if self.world.crash_chance and life == host.life:
+            self.world.crash(host, "during a flush")
+
+    def _end_flush(self, host: Host, life: int, writes: Writes) -> None:
+        is_alive = host.machine is not None and life == host.life
+        self.world.tally.count(BACKGROUND, "flushes without a crash", is_alive)
+        if is_alive and host.disk.flushing is writes:
+            host.disk.end_flush()
+            self.call(host)
+
+    def _write(self, host: Host, turn: Turn) -> None:
+        """Let the node wait for its disk: first for a flush in the background, and then for the writes of the turn."""
+        waiting_ms = 0 if host.disk.flushing is None else host.flush_end_ms - self.world.now_ms
         flushes = 2 if turn.writes.hard or turn.writes.checkpoint else bool(turn.writes.entries)  # LMDB needs two.
-        flushed_ms = max(self.world.now_ms + flushes * host.flush_ms, host.stalled_until_ms)
+        flushed_ms = max(self.world.now_ms + waiting_ms + flushes * host.flush_ms, host.stalled_until_ms)
         if host.slow_ms:
             host.writing = True
-            self.world.at(
-                self.world.now_ms + 1 + self.world.random.randrange(host.slow_ms), self._written, host, host.life, turn
-            )
-        elif flushes and flushed_ms > self.world.now_ms:
+            delay_ms = max(waiting_ms, 1 + self.world.random.randrange(host.slow_ms))
+            self.world.at(self.world.now_ms + delay_ms, self._written, host, host.life, turn)
+        elif (flushes or waiting_ms) and flushed_ms > self.world.now_ms:
             host.writing = True
             self.world.at(flushed_ms, self._written, host, host.life, turn)
         else:
@@ -91,7 +154,12 @@ class Turns:
         """The crash may leave a part of what was written."""
         world = self.world
         host.disk.journal.tear(turn.writes)
-        if turn.writes.entries and world.random.random() < world.tear_chance and world.may_lose(host):
+        if (
+            turn.writes.entries
+            and host.disk.flushing is None
+            and world.random.random() < world.tear_chance
+            and world.may_lose(host)
+        ):
             world.note(host.node, "disk", "is torn")
             host.disk.tear(turn.writes, world.random)
 

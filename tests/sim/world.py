@@ -88,6 +88,8 @@ class World(Timeline):
             return
         host.life += 1
         disk = host.disk
+        disk.flushing = None  # The power was cut before the flush had ended.
+        host.collected_count = 0
         if fault_of_journal := disk.journal.recover():
             raise Broken("journal", f"node {host.node}: {fault_of_journal} (rule 38)")
         host.term, host.primary_term, host.was_primary, host.lease_term, host.digested = disk.hard.term, 0, 0, 0, -1
@@ -145,6 +147,8 @@ class World(Timeline):
 
     def _end_life(self, host: Host) -> None:
         host.machine = None
+        if self.turns.random.random() < 0.3:  # The disk may complete a flush that nobody will hear of.
+            host.disk.end_flush()
         host.writing, host.alarm, host.alarm_ms = False, host.alarm + 1, -1
         host.paused_until_ms = 0
         channels, host.channels = host.channels, {}

@@ -111,6 +111,20 @@ def test_entries_truncated_before_their_write_need_no_truncation_on_disk() -> No
     assert log.take_unwritten() == (None, [entry(1, 1)])
 
 
+def test_rule_3_a_truncation_reaches_the_entries_whose_flush_is_still_running() -> None:
+    log = RaftLog(0, 0, lambda first, last, bytes_max: [])
+    log.append([entry(1, 1), entry(2, 1)])
+    log.take_unwritten()
+    log.append([entry(3, 1)])
+    log.put_back(log.take_unwritten()[1])
+    assert (log.stable, log.written, log.last) == (0, 2, 3)
+
+    log.truncate(2)
+    log.append([entry(2, 2)])
+    assert log.take_unwritten() == (2, [entry(2, 2)])
+    assert log.stable == 0
+
+
 def test_membership_changes_are_collected_when_the_log_is_loaded() -> None:
     change = entry(2, 1)._replace(command=SetMembers((1, 2), ()))
     log = RaftLog(0, 0, lambda first, last, bytes_max: [])
