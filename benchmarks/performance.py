@@ -21,6 +21,7 @@ import penstock
 # The heading of each section, and the modules that print its tables with the sizes that the page has.
 SECTIONS = {
     "Other brokers": ["brokers --seconds 1.5", "typed_services"],
+    "Slow disks": ["slow_disks"],
     "Jobs": ["job_systems --seconds 1"],
     "MPI batches": ["batches"],
     "Single jobs beside other task queues": ["task_queues --jobs 4000"],

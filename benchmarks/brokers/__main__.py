@@ -50,7 +50,7 @@ DETAILS = """\
 def main(only: str, rounds: int, seconds: float, details: bool) -> None:
     # Exit cleanly on SIGTERM, so that the brokers are stopped too.
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
-    brokers = {name: broker for name in only.split(",") if (broker := _installed(name.strip())) is not None}
+    brokers = {name: broker for name in only.split(",") if (broker := find_installed(name.strip())) is not None}
     rounds_of: dict[str, list[Figures]] = {name: [] for name in brokers}
     disk_rates: list[float] = []
     for number in range(rounds):  # Alternate between the brokers, so that background load affects them equally.
@@ -73,7 +73,7 @@ def main(only: str, rounds: int, seconds: float, details: bool) -> None:
             click.echo(_details(broker, rounds_of[name]))
 
 
-def _installed(name: str) -> Broker | None:
+def find_installed(name: str) -> Broker | None:
     """Return the broker with this name. If it or its client library is missing, print a notice and return None."""
     if name not in BROKERS:
         raise click.UsageError(f"there is no broker {name!r}; brokers are {', '.join(BROKERS)}")

@@ -51,8 +51,7 @@ def measure(broker: Broker, seconds: float) -> Figures:
     # Drain the queue after each measurement, so that the next measurement starts with an empty queue.
     (latencies_s,) = _together([lambda ready: _send(broker, seconds, ready)])
     _together([lambda ready: _consume(broker, len(latencies_s), ready)])
-    of_each = _together([lambda ready: _send(broker, seconds, ready)] * SENDERS)
-    sent = sum(map(len, of_each))
+    sent = len(time_senders(broker, SENDERS, seconds))
     _together([lambda ready: _consume(broker, sent, ready)])
     paced = round(seconds / PACE_S)
     delays_s, _ = _together(
@@ -68,6 +67,12 @@ def measure(broker: Broker, seconds: float) -> Figures:
         one_sender_worst_ms=max(latencies_s) * 1000,
         delivery_worst_ms=max(delays_s) * 1000,
     )
+
+
+def time_senders(broker: Broker, count: int, seconds: float) -> list[float]:
+    """Let `count` clients send one message at a time, and return the latencies of all messages in seconds."""
+    of_each_client = _together([lambda ready: _send(broker, seconds, ready)] * count)
+    return [latency_s for latencies_s in of_each_client for latency_s in latencies_s]
 
 
 def _together(workers: Sequence[Callable[[Callable[[], Any]], Any]]) -> list[Any]:

@@ -54,6 +54,11 @@ int fdatasync(int descriptor) {
     return syscall(SYS_fdatasync, descriptor);
 }
 
+int fsync(int descriptor) {
+    wait_for_disk();
+    return syscall(SYS_fsync, descriptor);
+}
+
 /* LMDB writes its meta page through a descriptor that flushes by itself. */
 ssize_t pwrite64(int descriptor, const void *data, size_t size, off64_t position) {
     if (fcntl(descriptor, F_GETFL) & O_DSYNC)
