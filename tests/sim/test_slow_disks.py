@@ -28,6 +28,11 @@ def test_rule_43_an_idle_client_keeps_its_lease_if_its_node_is_elected_again():
     slow_disks.check_stalls(slow_disks.make_world(32, 3))
 
 
+def test_rule_43_a_primary_whose_background_flush_stalls_waits_for_its_clients():
+    """The replicas commit in time, but the replies wait for four seconds, so the clients look for another primary."""
+    slow_disks.check_stalls(slow_disks.make_world(12910866, 3))
+
+
 @pytest.mark.parametrize("flush_ms", [600, 2_000])
 @pytest.mark.parametrize("size", [3, 5])
 def test_an_election_timeout_of_five_flushes_helps_on_slower_disks(flush_ms, size):
