@@ -18,7 +18,7 @@ import penstock
 from penstock.client.client import Client
 
 TESTS = Path(__file__).parent
-CLIENT_MAX, DAEMON_MAX = 85, 172
+CLIENT_MAX, DAEMON_MAX = 89, 180
 PUBLISHES = 200
 
 

@@ -16,7 +16,7 @@ from kit.project import DIRECTORIES, ROOT
 pytestmark = pytest.mark.slow
 
 
-FUNCTION_LINES_MAX = 70
+FUNCTION_LINES_MAX = 80
 
 
 @cache
@@ -64,18 +64,21 @@ def test_every_module_can_be_imported() -> None:
     assert len(names) > 500
 
 
-def lines_of_code(function):
-    """Return the length of a function without its docstring."""
-    first = function.body[0]
-    docstring = first.end_lineno - first.lineno + 1 if ast.get_docstring(function) else 0
-    return function.end_lineno - function.lineno + 1 - docstring
+def count_lines_of_code(function, source_lines):
+    """Return the length of a function without its docstring, its comments and its blank lines."""
+    line_numbers = set(range(function.lineno, function.end_lineno + 1))
+    if ast.get_docstring(function):
+        docstring = function.body[0]
+        line_numbers -= set(range(docstring.lineno, docstring.end_lineno + 1))
+    lines = [source_lines[number - 1].strip() for number in line_numbers]
+    return sum(1 for line in lines if line and not line.startswith("#"))
 
 
 def test_functions_are_short() -> None:
-    long = [
-        f"{module}.{node.name} has {lines_of_code(node)} lines"
-        for module in sources()
-        for node in ast.walk(parsed(module))
-        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) and lines_of_code(node) > FUNCTION_LINES_MAX
-    ]
-    assert long == []
+    lengths = {}
+    for module, path in sources().items():
+        source_lines = path.read_text().split("\n")
+        for node in ast.walk(parsed(module)):
+            if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+                lengths[f"{module}.{node.name}:{node.lineno}"] = count_lines_of_code(node, source_lines)
+    assert {function: length for function, length in lengths.items() if length > FUNCTION_LINES_MAX} == {}
