@@ -97,8 +97,10 @@ class Agent:
         return {job_name(each.tag): _id_of(each) for each in allocations if _is_of_interest(each)}
 
     def _serve(self, records: AllocatorRecords, listing: Mapping[str, Listed] | None) -> None:
-        name, settings = records.name, records.settings
-        manager, now_ms = MANAGERS[settings.manager], _now_ms()
+        name = records.name
+        settings = records.settings
+        manager = MANAGERS[settings.manager]
+        now_ms = _now_ms()
         check_program(manager.SUBMIT[0])
         decision = decide(records, self._records.seen(records, now_ms, listing))
         before = {each.tag: each for each in records.allocations}
@@ -135,7 +137,9 @@ class Agent:
     def _submit(self, records: AllocatorRecords, is_lasting: bool) -> bool:
         """Store a new allocation's record and then submit it. Return whether the batch manager accepted it."""
         name, settings, learned, _ = records
-        tag, manager, now_ms = secrets.token_hex(3), MANAGERS[settings.manager], _now_ms()
+        tag = secrets.token_hex(3)
+        manager = MANAGERS[settings.manager]
+        now_ms = _now_ms()
         made = Allocation(tag, settings.nodes, settings.time_ms, now_ms, since_ms=now_ms, is_lasting=is_lasting)
         made = replace(made, output=output_of(settings, tag), request=settings.request, user=self._user)
         self._records.write(self._lock, records, learned, [made])
@@ -214,7 +218,8 @@ def run_agent(
 
     With `once`, check the allocators only once, and raise Timeout if another agent is active.
     """
-    records, last_logged = Records(client, table), ""
+    records = Records(client, table)
+    last_logged = ""
     while not stopping.is_set():
         try:
             client.create_table(table, exist_ok=True)

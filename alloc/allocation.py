@@ -17,7 +17,11 @@ DRAINING: Final = "draining"  # The allocation's pools are no longer taking jobs
 ENDED: Final = "ended"
 
 # The reasons why an allocation has ended or is being cancelled.
-IDLE, TIME, CANCELLED, PREEMPTED, NODE_LOST = "idle", "time", "cancelled", "preempted", "node_lost"
+IDLE = "idle"
+TIME = "time"
+CANCELLED = "cancelled"
+PREEMPTED = "preempted"
+NODE_LOST = "node_lost"
 REFUSED: Final = "refused"  # The batch manager refused the job.
 FAILED_START: Final = "failed_start"  # No pool became ready.
 FAILED: Final = "failed"  # The pools exited with an error after they had been ready.
@@ -162,7 +166,11 @@ def _state_by(pools: Sequence[PoolInfo], now: Allocation) -> str:
     """
     if pools and all(pool.phase == "stopping" for pool in pools):
         return DRAINING
-    return now.state if now.state == DRAINING and not pools else WORKING if now.was_ready else STARTING
+    if now.state == DRAINING and not pools:
+        return now.state
+    if now.was_ready:
+        return WORKING
+    return STARTING
 
 
 def _missing(now: Allocation, pools: Sequence[PoolInfo], now_ms: int) -> Allocation:

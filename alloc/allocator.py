@@ -13,7 +13,10 @@ from ..common.errors import InvalidArgument
 from ..common.units import duration_text
 
 NAME: Final = re.compile(r"[A-Za-z0-9][\w.-]{0,99}")
-ACTIVE, PAUSED, REMOVED, ENDING = "active", "paused", "removed", "ending"
+ACTIVE = "active"
+PAUSED = "paused"
+REMOVED = "removed"
+ENDING = "ending"
 TIME_MIN_MS: Final = 60_000
 # The allocator settings that do not affect the batch script.
 NOT_SUBMITTED: Final = ("min_nodes", "max_nodes", "waiting", "state", "resumed_ms")

@@ -20,7 +20,9 @@ from .managers import MANAGERS
 from .records import pools_of
 from .script import job_name, output_of, script_of
 
-TIME_MS, SAVE_MS, IDLE_MS = 120_000, 20_000, 60_000
+TIME_MS = 120_000
+SAVE_MS = 20_000
+IDLE_MS = 60_000
 POLL_S: Final = 1.0
 
 
@@ -34,7 +36,8 @@ def check(client: Client, endpoints: Sequence[str], records: AllocatorRecords) -
     Raise ManagerFailed if the batch manager refuses it, and CheckFailed, with its output, if it fails.
     """
     settings = replace(records.settings, time_ms=TIME_MS, save_ms=SAVE_MS, idle_ms=IDLE_MS)
-    manager, tag = MANAGERS[settings.manager], secrets.token_hex(3)
+    manager = MANAGERS[settings.manager]
+    tag = secrets.token_hex(3)
     user = client.whoami().user
     allocation = Allocation(tag, settings.nodes, TIME_MS, 0, output=output_of(settings, tag), user=user)
     job = ""

@@ -76,9 +76,15 @@ def missing_nodes(
     existing nodes have one hour left. `is_eager` means that the jobs are the calls of one waiting program.
     """
     node = shares_of(allocator, learned.node_ranks)
-    held, leased = _held(seen), sum(kind.leased for kind in seen.demand)
+    held = _held(seen)
+    leased = sum(kind.leased for kind in seen.demand)
     # The fraction of the leased jobs that our pools hold. Other pools hold the rest.
-    share = 1.0 if is_eager else min(1.0, held / leased) if leased else 0.0
+    if is_eager:
+        share = 1.0
+    elif leased:
+        share = min(1.0, held / leased)
+    else:
+        share = 0.0
     kinds = [kind._replace(leased=round(kind.leased * share)) for kind in seen.demand]
     kinds = [estimated(kind, learned, seen.now_ms) for kind in kinds if kind.ready + kind.leased]
     kinds = [kind for kind in kinds if misfit(kind, allocator, learned, seen.now_ms) == ("", "")]

@@ -85,7 +85,10 @@ def nodes_for(kinds: Sequence[KindDemand], node: Shares, is_eager: bool = False)
         return 0
     if node.ranks is None:
         return 1
-    total_ranks, load_s, unknown, horizon_s = 0, 0.0, 0, EAGER_HORIZON_S if is_eager else HORIZON_S
+    total_ranks = 0
+    load_s = 0.0
+    unknown = 0
+    horizon_s = EAGER_HORIZON_S if is_eager else HORIZON_S
     for kind in kinds:
         wanted = (kind.ready + kind.leased) * width_of(kind, node)
         total_ranks += wanted

@@ -27,10 +27,12 @@ from .demand import longest_s, shares_of, why_not
 
 # The first and the longest pause before submitting again after an allocation fails. The pause doubles with each
 # failure.
-PAUSE_MS, PAUSE_MAX_MS = 30_000, 3_600_000
+PAUSE_MS = 30_000
+PAUSE_MAX_MS = 3_600_000
 # Jobs that idle pools do not take are ignored when counting the nodes needed. These are the first and the longest time
 # for which they are ignored; it doubles each time.
-IGNORE_MS, IGNORE_MAX_MS = 600_000, 43_200_000
+IGNORE_MS = 600_000
+IGNORE_MAX_MS = 43_200_000
 GUESS_MIN_S: Final = 20.0  # A shorter guess of a run time says too little to act on.
 FREE_MS: Final = 10_000  # A pool that has been idle for this long has taken every job that it can run.
 

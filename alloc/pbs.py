@@ -54,7 +54,8 @@ class Pbs(Manager):
         return []  # A PBS allocation has a single node, and the script already runs on it.
 
     def own_nodes(self, run: Run, environment: Mapping[str, str]) -> list[Node]:
-        lines, cpus = Path(environment["PBS_NODEFILE"]).read_text().split(), int(environment.get(self.CPUS, "1"))
+        lines = Path(environment["PBS_NODEFILE"]).read_text().split()
+        cpus = int(environment.get(self.CPUS, "1"))
         # NCPUS is `ompthreads` of the first chunk, and the file has a line for each of `mpiprocs`. Neither is `ncpus`.
         given = Counter[str]()
         with suppress(ManagerFailed):  # Some sites have no qstat on their nodes. The executor says what it uses.

@@ -46,7 +46,8 @@ def _found(
     elif settings.state != ACTIVE:
         yield "removed", "it is being removed"
     if learned.failures:
-        tag, note = learned.tag, next((each.note for each in allocations if each.tag == learned.tag), "")
+        tag = learned.tag
+        note = next((each.note for each in allocations if each.tag == learned.tag), "")
         again = f"the next try is at {moment_text(learned.next_ms)}, or after `penstock alloc resume {name}`"
         more = f"; `penstock alloc log {name}/{tag}` has its output" if learned.reason != "refused" else ""
         yield learned.reason, f"{FAILURES[learned.reason]}: {note}; {again}{more}"

@@ -156,7 +156,8 @@ class Slurm(Manager):
         srun += ["--nodes=1", "--ntasks=1", "--ntasks-per-node=1"]
         restore = ["env", *(f"-u{name}" for name in SET_BY_SRUN)]
         restore += [f"{name}={environment[name]}" for name in SET_BY_SRUN if name in environment]
-        gpus, nodes = _gpus_by_host(run, environment, names), []
+        gpus = _gpus_by_host(run, environment, names)
+        nodes = []
         for name, count in zip(names, chain(cpus, repeat(1)), strict=False):
             own = [*srun, f"--nodelist={name}", f"--cpus-per-task={count}"]
             if name in gpus:
@@ -180,9 +181,10 @@ class Slurm(Manager):
     def most_nodes(self, run: Run, id: str) -> int | None:
         partitions = run(["squeue", "-h", "-j", id, "-o", "%P"]).split()
         sizes = []
-        for name in partitions[-1].split(",") if partitions else ():
-            shown = run(["scontrol", "--all", "show", "partition", name])
-            sizes.append(min(map(int, re.findall(r"\b(?:Total|Max)Nodes=(\d+)", shown)), default=0))
+        if partitions:
+            for name in partitions[-1].split(","):
+                shown = run(["scontrol", "--all", "show", "partition", name])
+                sizes.append(min(map(int, re.findall(r"\b(?:Total|Max)Nodes=(\d+)", shown)), default=0))
         return max(sizes) if sizes and all(sizes) else None  # An empty partition may get dynamic nodes.
 
     def given(self, script: str) -> list[str]:
@@ -195,7 +197,8 @@ class Slurm(Manager):
 
     def listed(self, run: Run, jobs: Jobs) -> dict[str, Listed]:
         """Return the state of those `jobs` that squeue lists. A job stays listed for a few minutes after it ends."""
-        names, found = [*jobs], dict[str, Listed]()
+        names = [*jobs]
+        found = dict[str, Listed]()
         for first in range(0, len(names), NAMES_MAX):
             some = names[first : first + NAMES_MAX]
             found |= dict(_read(run([*LISTED, "--me", f"--name={','.join(some)}"]), some))
@@ -228,14 +231,20 @@ def _gpus_by_host(run: Run, environment: Mapping[str, str], hosts: Sequence[str]
     """Return the job's number of GPUs on each host, or nothing if a step gets all of them without asking."""
     if not any(OF_GPUS.fullmatch(name) and "GPU" in f"{name} {value}".upper() for name, value in environment.items()):
         return {}
-    id, found, here = environment.get(Slurm.JOB, ""), dict[str, int](), environment.get("SLURM_GPUS_ON_NODE", "")
+    id = environment.get(Slurm.JOB, "")
+    found = dict[str, int]()
+    here = environment.get("SLURM_GPUS_ON_NODE", "")
     with suppress(ManagerFailed):  # Some sites hide scontrol. Their nodes are then taken to be like this node.
         jobs = re.split(r"(?m)^JobId=", run(["scontrol", "--details", "show", "job", id]))
         own = next((job for job in jobs if job.startswith(f"{id} ")), "")
         for some, gres in re.findall(r"(?m)^ +Nodes=(\S+) CPU_IDs=.* GRES=(\S*)", own):
             counts = re.findall(r"\bgpu(?::[^:,(]+)?(?::|\(CNT:)(\d+)(?=[(),]|$)", gres)
             found |= dict.fromkeys(_hosts_in(run, some), sum(map(int, counts)))
-    return found if any(found.values()) else dict.fromkeys(hosts, int(here)) if here.isdecimal() else {}
+    if any(found.values()):
+        return found
+    if here.isdecimal():
+        return dict.fromkeys(hosts, int(here))
+    return {}
 
 
 def _lacks_accounting(run: Run) -> bool:

@@ -252,7 +252,8 @@ def reloadable(old: Config, new: Config) -> tuple[list[str], list[str]]:
     applied: list[str] = []
     restart: list[str] = []
     for section in dataclasses.fields(Config):
-        before, after = getattr(old, section.name), getattr(new, section.name)
+        before = getattr(old, section.name)
+        after = getattr(new, section.name)
         for item in dataclasses.fields(before):
             if getattr(before, item.name) != getattr(after, item.name):
                 keys = applied if item.metadata.get("reloadable") else restart

@@ -88,7 +88,8 @@ def override(
 
 def with_cluster(config: Config, generated: Config) -> Config:
     """Add the contents of CLUSTER_FILE to the user's configuration. Raises InvalidArgument if they contradict it."""
-    given, (own,) = config.cluster, generated.node.listen
+    given = config.cluster
+    (own,) = generated.node.listen
     listen = config.node.listen
     if not _listens_everywhere(listen, own):
         listen = own, *(other for other in listen if other.rpartition(":")[2] != own.rpartition(":")[2])
@@ -153,7 +154,8 @@ def _with_home(config: Config, directory: Path) -> Config:
         )
         for each in config.notify.destinations
     )
-    node, security = replace(config.node, data=data), replace(config.security, key_file=key_file)
+    node = replace(config.node, data=data)
+    security = replace(config.security, key_file=key_file)
     return replace(config, node=node, security=security, notify=Notify(destinations))
 
 
@@ -331,7 +333,8 @@ def _listens_everywhere(listen: tuple[str, ...], listed: str) -> bool:
 
 def _check_keys(config: Config) -> None:
     """Check the peers' keys: with `security.curve` every node needs a key, and without it every node must be local."""
-    peers, curve = config.cluster.peers, config.security.curve
+    peers = config.cluster.peers
+    curve = config.security.curve
     if config.has_users and peers and not curve:
         raise InvalidArgument(
             "the cluster has users, but its nodes have no keys, which clients need to authenticate them",

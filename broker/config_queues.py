@@ -28,7 +28,8 @@ NO_LIMIT: Final = "none"  # TOML has no null.
 
 def read_declared(tables: Mapping[str, Any]) -> tuple[Declared, Declared]:
     """Return the declared queues and topics. Raises InvalidArgument, with the name of the key."""
-    queues, topics = tables.get("queues", {}), tables.get("topics", {})
+    queues = tables.get("queues", {})
+    topics = tables.get("topics", {})
     if both := sorted(queues.keys() & topics.keys()):
         raise InvalidArgument(f"queues.{both[0]} and topics.{both[0]} have the same name", "rename one of them")
     return (
@@ -38,7 +39,8 @@ def read_declared(tables: Mapping[str, Any]) -> tuple[Declared, Declared]:
 
 
 def _read_section(kind: str, name: str, table: Any) -> Create:
-    section, options = f"{kind}s.{name}", dict[str, Any]()
+    section = f"{kind}s.{name}"
+    options = dict[str, Any]()
     with _naming(section):
         if not isinstance(table, dict):
             raise InvalidArgument("this is not a section", f"write [{kind}s.orders], and the options below it")

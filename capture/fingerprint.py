@@ -118,7 +118,8 @@ class Fingerprint:
 
     def __init__(self, function: Any, scope: Scope, what: str = "the function", callee: Set[str] | None = None) -> None:
         walker = _CodeWalker(scope, callee)
-        self.parts, self._written = walker.parts_of(function, what), walker.written
+        self.parts = walker.parts_of(function, what)
+        self._written = walker.written
         self.digest = digest_of_parts(self.parts)
         self.function = function
         self._scope, self._sentinels, self._unread = scope, walker.sentinels, walker.unread_globals()
@@ -191,7 +192,8 @@ class _CodeWalker(Digester):
         self._named: set[str] = set()  # the globals that the code loads, and the name of the call's function
         self._codes: list[CodeType] = []  # the user's code that was reached
         self._is_argument = callee is not None
-        self._scope, self.sends_definitions = scope, not scope.task_module
+        self._scope = scope
+        self.sends_definitions = not scope.task_module
         self._package = _name_of(sys.modules.get(scope.task_module)).partition(".")[0] if scope.task_module else ""
         self._parts: Parts = {}
         self._waiting: deque[tuple[dict[str, Any], str]] = deque()  # globals still to visit, as (namespace, name)
@@ -264,7 +266,8 @@ class _CodeWalker(Digester):
         return self.of_all(name, type(cls), cls.__bases__, attributes)
 
     def _of_function(self, function: FunctionType, name: str) -> bytes:
-        code, namespace = function.__code__, function.__globals__
+        code = function.__code__
+        namespace = function.__globals__
         cells = [_contents(cell) for cell in function.__closure__ or ()]
         values = self.of_all(name, cells, function.__defaults__, function.__kwdefaults__, vars(function))
         if self._scope.is_versioned and code.co_name != "<lambda>":
@@ -356,7 +359,8 @@ class _CodeWalker(Digester):
     def _add_settings(self) -> bool:
         """Visit the globals that the user's modules pass to calls when they are imported, as in `random.seed(SEED)`."""
         for name, source in sorted(loaded_sources(self._loaded.keys() - {self._scope.task_module}).items()):
-            namespace, used = attributes_of(sys.modules[name]), _names_in_calls(source.text)
+            namespace = attributes_of(sys.modules[name])
+            used = _names_in_calls(source.text)
             self._names |= {"argv"}.intersection(used)
             for each in used:
                 if type(namespace.get(each, self)) in ATOMS:
@@ -365,7 +369,8 @@ class _CodeWalker(Digester):
 
     def _reach(self, namespace: dict[str, Any]) -> bool:
         """Record that code from this namespace is used, and return whether it is the user's own code."""
-        name, path = str(namespace.get("__name__")), namespace.get("__file__")
+        name = str(namespace.get("__name__"))
+        path = namespace.get("__file__")
         if attributes_of(sys.modules.get(name)) is not namespace:  # The code was generated, or loaded from a path.
             return True
         if name == "__main__" and self._scope.task_module != name:

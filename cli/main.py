@@ -289,7 +289,8 @@ def _drop_output(*streams: TextIO) -> None:
 def _print_usage_error(error: click.ClickException, arguments: Sequence[str] | None) -> None:
     context = error.ctx if isinstance(error, click.UsageError) else None
     path = context.command_path if context is not None else "penstock"
-    message, hint = error.format_message(), getattr(error, "hint", "")
+    message = error.format_message()
+    hint = getattr(error, "hint", "")
     if isinstance(error, click.NoSuchOption) and (hint := option_hint(error)):
         message = error.message  # Omit click's own suggestion, because our hint replaces it.
     if context is not None:

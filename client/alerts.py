@@ -27,7 +27,10 @@ MANY_LEASED: Final = 10_000  # a client gets an alert when it has leased this ma
 MOST: Final = 0.5
 WAITS: Final = "has not started yet; after --join, it waits for a third host"
 # The values of `Alert.kind`, besides "queue" and "topic".
-CLUSTER, SCHEDULE, CLIENT, POOL = "cluster", "schedule", "client", "pool"
+CLUSTER = "cluster"
+SCHEDULE = "schedule"
+CLIENT = "client"
+POOL = "pool"
 
 
 class Alert(NamedTuple):

@@ -63,9 +63,16 @@ class AsyncClient(
     Use the client in an `async with` statement, or await `close`.
     """
 
-    PRODUCER, CONSUMER, JOB, ARRAY = AsyncProducer, AsyncConsumer, AsyncJob, AsyncJobArray
-    SCHEDULES, WATCH, USERS = AsyncSchedules, AsyncWatch, AsyncUsers
-    TABLE, HOLD, OVERVIEW = AsyncTable, AsyncHold, AsyncOverview
+    PRODUCER = AsyncProducer
+    CONSUMER = AsyncConsumer
+    JOB = AsyncJob
+    ARRAY = AsyncJobArray
+    SCHEDULES = AsyncSchedules
+    WATCH = AsyncWatch
+    USERS = AsyncUsers
+    TABLE = AsyncTable
+    HOLD = AsyncHold
+    OVERVIEW = AsyncOverview
 
     # -- queues and topics -----------------------------------------------------------------------------------------
 
@@ -169,7 +176,8 @@ class AsyncClient(
     async def transact(self, function: Callable[[AsyncTransaction], Any], once: str | None = None) -> Any:
         if once is not None and await self.answered(once) is not None:
             return None
-        is_done, attempts = False, count(1)
+        is_done = False
+        attempts = count(1)
         while not is_done:
             transaction = AsyncTransaction(self._connection, once)
             result = await function(transaction)

@@ -40,11 +40,14 @@ class AuditReading:
         """Return the next page of records, which may be empty."""
         if not self._end:
             bounds = (yield Request("audit", {"first": OFFSET_MAX, **self._since})).body
-            self.first, self._end, self.newest = bounds["first"], bounds["end"], bounds["newest"]
+            self.first = bounds["first"]
+            self._end = bounds["end"]
+            self.newest = bounds["newest"]
             self._next = self.first
         if self._limit is not None:
             return (yield from self._newest(self._limit))
-        first, self._next = self._next, min(self._next + ITEMS_MAX, self._end)
+        first = self._next
+        self._next = min(self._next + ITEMS_MAX, self._end)
         self.over = self._next == self._end
         return (yield from self._between(first, self._next))
 
@@ -68,7 +71,8 @@ class AuditReading:
 
 def verify(expected: Iterable[str]) -> Steps[Report]:
     """Read the whole audit log, and return a report on whether its records are unmodified."""
-    reading, hashes = AuditReading(), several(expected, "expected", "hashes")
+    reading = AuditReading()
+    hashes = several(expected, "expected", "hashes")
     verifier: Verifier | None = None
     while not reading.over:
         records = yield from reading.more()

@@ -92,8 +92,13 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
     `"local"`, any node answers from its own copy of the data, and `staleness` tells you how old that copy was.
     """
 
-    PRODUCER, CONSUMER, JOB, ARRAY = Producer, Consumer, Job, JobArray
-    SCHEDULES, WATCH, USERS = Schedules, Watch, Users
+    PRODUCER = Producer
+    CONSUMER = Consumer
+    JOB = Job
+    ARRAY = JobArray
+    SCHEDULES = Schedules
+    WATCH = Watch
+    USERS = Users
     TABLE: type[Table] = Table
     HOLD: type[Hold] = Hold
     OVERVIEW: type[Overview] = Overview
@@ -667,7 +672,8 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
         """
         if once is not None and self.answered(once) is not None:
             return None
-        is_done, attempts = False, count(1)
+        is_done = False
+        attempts = count(1)
         while not is_done:
             transaction = Transaction(self._connection, once)
             result = function(transaction)

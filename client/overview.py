@@ -117,21 +117,27 @@ class BaseOverview:
     def _refresh(self) -> Steps[None]:
         args: dict[str, Any] = {"after": self._after}
         changed: list[Any] = []
-        at_ms, is_whole, more = 0, False, True
+        at_ms = 0
+        is_whole = False
+        more = True
         while more:
             body = (yield Request("overview", args)).body
             if body["reset"]:
-                changed, is_whole = [], True
+                changed = []
+                is_whole = True
             changed += body["items"]
-            at_ms, more = at_ms or body["now_ms"], body["more"]
+            at_ms = at_ms or body["now_ms"]
+            more = body["more"]
             args = {"after": body["next"], "until": body["until"]}
         self._after = args["after"]
         self._take(changed, is_whole, at_ms)
 
     def _take(self, changed: list[Any], is_whole: bool, at_ms: int) -> None:
         """Update the statistics from the broker's rows: a complete set if `is_whole`, otherwise only the changes."""
-        before, self._rows = self._rows, {} if is_whole else {**self._rows}
-        rows, queues = self._rows, {} if is_whole else {**self._queues}
+        before = self._rows
+        self._rows = {} if is_whole else {**self._rows}
+        rows = self._rows
+        queues = {} if is_whole else {**self._queues}
         for row in changed:
             if len(row) > 1:
                 rows[row[0]] = _Row._make(row)
@@ -144,7 +150,8 @@ class BaseOverview:
                 origins.add(self._origin_of(name))
             else:  # The queue was deleted. Recount the queue whose dead letters it held, and its own dead-letter queue.
                 origins.update([self._origin_of(it) for it in (_parent(name), name + DEAD_SUFFIX) if it in rows])
-        unsteady, self._unsteady = self._unsteady, set()
+        unsteady = self._unsteady
+        self._unsteady = set()
         for name in unsteady - origins:
             if (counts := queues.get(name)) is not None:
                 age_s = _age_s(rows[name], at_ms)
@@ -154,7 +161,9 @@ class BaseOverview:
         elapsed_s = (at_ms - self._at_ms) / 1000 if before else 0.0
         for name in origins:
             self._count(name, before, at_ms, elapsed_s, queues)
-        self._queues, self._at_ms, self._totals = queues, at_ms, None
+        self._queues = queues
+        self._at_ms = at_ms
+        self._totals = None
 
     def _origin_of(self, name: str) -> str:
         """Return the existing queue at the start of a chain such as `work`, `work.dead`, `work.dead.dead`."""
@@ -173,7 +182,9 @@ class BaseOverview:
                 queues.pop(name, None)
                 counts = counts._replace(dead=counts.dead + sum(unfinished), bytes=counts.bytes + row.bytes)
             else:
-                settled, published_rate, settled_rate = row.done + row.dead, 0.0, 0.0
+                settled = row.done + row.dead
+                published_rate = 0.0
+                settled_rate = 0.0
                 last = before.get(name, row)
                 if last is not row and elapsed_s > 0:  # counters fall if the queue was deleted and created again
                     published_rate = max(0, row.next - last.next) / elapsed_s

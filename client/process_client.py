@@ -75,7 +75,8 @@ class Defaults:
         Threads that call this while the client is connecting wait for the same attempt, and get the same error.
         """
         notice_fork()
-        settings, key = self.settings, self._key()
+        settings = self.settings
+        key = self._key()
         if isinstance(settings, Client):
             return settings
         with self._lock:
@@ -101,7 +102,8 @@ class Defaults:
         import asyncio
 
         notice_fork()
-        loop, key = asyncio.get_running_loop(), self._key()
+        loop = asyncio.get_running_loop()
+        key = self._key()
         known = self._of_loops.get(loop)
         if known is None or known[0] != key or _is_broken(known[1]):
             for each in [*self._of_loops]:
@@ -114,7 +116,9 @@ class Defaults:
     def change(self, settings: Mapping[str, Any] | Client, client: Connecting | None = None) -> Callable[[], None]:
         """Switch to other settings, and return a function that restores the previous settings and client."""
         with self._lock:
-            before, self.settings, self._client = (self.settings, self._client), settings, client
+            before = (self.settings, self._client)
+            self.settings = settings
+            self._client = client
 
         def restore() -> None:
             self.close()
@@ -125,7 +129,8 @@ class Defaults:
     def close(self) -> None:
         notice_fork()
         with self._lock:
-            old, self._client = self._client, None
+            old = self._client
+            self._client = None
         if old is not None:
             old[1].add_done_callback(_close)
 
@@ -135,7 +140,8 @@ defaults: Final = Defaults()
 
 def _make_impatient(client: Client | AsyncClient, settings: Mapping[str, Any]) -> None:
     """Let submissions fail soon in an outage. A program that waits for a result is in no such hurry."""
-    client._connection.is_impatient, client._connection.has_patient_waits = True, "retry_for" not in settings
+    client._connection.is_impatient = True
+    client._connection.has_patient_waits = "retry_for" not in settings
 
 
 def _is_broken(connecting: Future[Any] | asyncio.Future[Any]) -> bool:

@@ -33,7 +33,8 @@ def chosen_tracing(wanted: bool | None) -> Tracing | None:
     except ImportError as error:
         if error.name is None or not error.name.startswith("opentelemetry"):
             raise
-        message, hint = "tracing needs opentelemetry-api", install_hint("otel")
+        message = "tracing needs opentelemetry-api"
+        hint = install_hint("otel")
         if wanted:
             raise NotFound(message, hint) from error
         _warn(f"{message}: {hint}")

@@ -252,7 +252,8 @@ class Tracing:
     def begin(self, jobs: Sequence[Traced], rank: int | None = None, began_ns: int | None = None) -> ProcessSpan:
         """Start the span for an attempt of these jobs. `rank` and `began_ns` default to this process's rank and now."""
         began_ns = began_ns or time.time_ns()
-        queue, rank = jobs[0].queue, self.rank if rank is None else rank
+        queue = jobs[0].queue
+        rank = self.rank if rank is None else rank
         senders = dict.fromkeys(sender_of(job.headers) for job in jobs)
         known = [sender for sender in senders if sender is not None]
         # A span has only one parent. If the jobs come from several traces, the span starts a new trace with links to
@@ -277,7 +278,8 @@ class Tracing:
         for job in jobs:
             # a retried job gets no `wait` span, since the start of its wait is unknown
             if not job.failures and job.timestamp:
-                sender, since_ns = sender_of(job.headers), min(began_ns, int(job.timestamp * 1e9))
+                sender = sender_of(job.headers)
+                since_ns = min(began_ns, int(job.timestamp * 1e9))
                 waits[sender] = min(since_ns, waits.get(sender, since_ns))
 
         def make_wait(**options: Any) -> Span:

@@ -116,7 +116,8 @@ class BaseUsers:
     def _add_token(self, name: str, scope: Iterable[str] | None, ttl: Duration | None, user: str | None) -> Steps[str]:
         if not name:
             raise InvalidArgument("the token has no name", "give it a name, so that it can be revoked later")
-        keys, address = new_keys(), known_address(self._connection)
+        keys = new_keys()
+        address = known_address(self._connection)
         args: dict[str, Any] = {"public": raw(keys.public), "kind": TOKEN, "name": name}
         args |= {} if user is None else {"user": user}
         args |= {} if scope is None else {"scope": _texts(scope, "scope")}

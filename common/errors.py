@@ -309,7 +309,8 @@ def to_body(error: PenstockError) -> dict[str, Any]:
 
 def from_body(code: str, body: Mapping[str, Any]) -> PenstockError:
     """Build the exception for an error reply with the status `code`."""
-    message, hint = str(body.get("message", code)), str(body.get("hint", ""))
+    message = str(body.get("message", code))
+    hint = str(body.get("hint", ""))
     error_class = ERRORS.get(code)
     if error_class is None:
         return ProtocolError(f"the broker answered with an unknown code {code!r}: {message}", hint)

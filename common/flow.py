@@ -34,8 +34,10 @@ class Flow:
         self._counts = ByteCounts()
 
     def look(self, counts: ByteCounts, now_ms: int) -> None:
-        before, self._counts = self._counts, counts
-        self.since_ms, self.looked_ms = self.looked_ms, now_ms
+        before = self._counts
+        self._counts = counts
+        self.since_ms = self.looked_ms
+        self.looked_ms = now_ms
         least = max(BULK_BYTES, SLOWEST_BYTES_PER_MS * (now_ms - self.since_ms))
         self.is_arriving = counts.received - before.received >= least
         # The kernel also acknowledges the pings and small messages for a hung process, so only a backlog counts.

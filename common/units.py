@@ -21,7 +21,9 @@ Moment: TypeAlias = datetime | float | str
 # The limit for a duration. Anything longer is a mistake, and could overflow the protocol's integers.
 SECONDS_MAX = 1e12
 MOMENT_MAX_MS = 253_402_214_400_000  # 9999-12-31. Later times cannot be represented as dates in some time zones.
-RATE_MAX, RATE_PERIOD_MAX_MS = 10**9, 86_400_000  # The largest message count and the longest period of a rate limit.
+# The largest message count and the longest period of a rate limit.
+RATE_MAX = 10**9
+RATE_PERIOD_MAX_MS = 86_400_000
 # The ranges of plausible Unix times. Other numbers mean something else: 1830 is a time of day, and 20271231 is a date.
 MOMENT_SECONDS: Final = range(10**8, 10**11)  # Starts in 1973.
 MOMENT_MS: Final = range(10**12, 10**13)  # Covers the years 2001 to 2286.
@@ -98,7 +100,8 @@ def duration_ms(value: Duration, what: str = "duration") -> int:
     `value` is a number of seconds, a timedelta, or a string such as "10s", "5 min", "1h30m" or "7d". Raises
     InvalidArgument if it is invalid. `what` is the argument's name for the error message.
     """
-    why, hint = "", _LIKE_DURATION
+    why = ""
+    hint = _LIKE_DURATION
     if isinstance(value, str):
         try:
             return read_duration(value)
@@ -140,7 +143,8 @@ def read_duration(written: str) -> int:
 
 def _sum_ms(text: str) -> Decimal:
     """Parse a duration with one or more parts, such as "1h 30min", into milliseconds."""
-    place, found = 0, Decimal(0)
+    place = 0
+    found = Decimal(0)
     while place < len(text):
         part = _PART.match(text, place)
         if part is None:
@@ -243,7 +247,8 @@ def size_bytes(value: int | str, what: str = "size") -> int:
         return value
     why = ""
     if isinstance(value, str) and (match := _SIZE.fullmatch(plain(value))):
-        number, unit = match[1], match[2] or "B"
+        number = match[1]
+        unit = match[2] or "B"
         try:
             size = _amount(number) * _BYTES[unit.lower()]
             if unit.lower() not in ("b", "byte", "bytes") or size == int(size):
@@ -266,7 +271,8 @@ def rate_of(value: str, what: str = "rate") -> tuple[int, int]:
     if match is not None:
         period = match[2] if match[2][0].isdigit() else "1" + match[2]
         try:
-            number, period_ms = _amount(match[1]), 0 if _AMOUNT.fullmatch(period) else read_duration(period)
+            number = _amount(match[1])
+            period_ms = 0 if _AMOUNT.fullmatch(period) else read_duration(period)
             if number == int(number) and 1 <= number <= RATE_MAX and 0 < period_ms <= RATE_PERIOD_MAX_MS:
                 return int(number), period_ms
         except ValueError as error:
@@ -292,11 +298,13 @@ def rate_text(per_second: float) -> str:
 
 def size_text(size: int) -> str:
     """Format a number of bytes as "0 B", "1.5 KiB" or "58 GiB"."""
-    amount, unit = float(size), "B"
+    amount = float(size)
+    unit = "B"
     for larger in ("KiB", "MiB", "GiB", "TiB"):
         if amount < 1023.5:
             break
-        amount, unit = amount / 1024, larger
+        amount = amount / 1024
+        unit = larger
     return f"{amount:,.0f} {unit}" if amount >= 99.95 or unit == "B" else f"{amount:.1f} {unit}".replace(".0 ", " ")
 
 
@@ -315,5 +323,6 @@ def _short(amount: float) -> str:
     for larger in "kMG":
         if amount < 999.5:
             break
-        amount, unit = amount / 1000, larger
+        amount = amount / 1000
+        unit = larger
     return f"{amount:.1f}{unit}" if amount < 9.95 else f"{amount:,.0f}{unit}"

@@ -54,7 +54,8 @@ class BlockFuture(JobFuture):
 
     def __init__(self, count: int, singles: Callable[[int], list[JobFuture]], *arguments: Any) -> None:
         super().__init__(*arguments)
-        self.count, self._singles = count, singles
+        self.count = count
+        self._singles = singles
 
     def set_result(self, result: Any) -> None:
         if len(result[0]) < self.count and not self._call.is_withdrawn and not self.done():
@@ -100,16 +101,22 @@ class Blocks:
     def __init__(
         self, maker: CallMaker, reader: FutureReader, spec: JobSpec, function: Any, prepared: Prepared | None, size: int
     ) -> None:
-        self._maker, self._reader, self._spec, self._size = maker, reader, spec, size
-        self._function, self._prepared = function, prepared
-        self._is_pickled, self._has_code = maker.options.is_pickled, False
+        self._maker = maker
+        self._reader = reader
+        self._spec = spec
+        self._size = size
+        self._function = function
+        self._prepared = prepared
+        self._is_pickled = maker.options.is_pickled
+        self._has_code = False
 
     def submit(self, calls: Iterator[Iterable[Any]], is_ready: bool, begun: Begun) -> JobFuture | None:
         """Submit the next block, and return its future, or None if there are no more calls.
 
         Unless the calls are ready, taking the next call may change the arguments of an earlier one.
         """
-        used, items = list[str](), list[Any]()
+        used = list[str]()
+        items = list[Any]()
         try:
             self._collect(map(tuple, islice(calls, self._size)), is_ready, items, used)
             future = self._send(items, used, begun) if items else None

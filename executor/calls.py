@@ -61,7 +61,8 @@ ASK_S: Final = 2.0  # the seconds between requests for the list of pools, until 
 CLOSE_S: Final = 5.0
 HEADER_S: Final = 0.02  # how long the calls of one `map` share a header
 # The broker keeps this many bytes of arguments for a call that is done, unless its whole body is much larger.
-KEPT_BYTES, KEPT_BODY_BYTES = 230, 12 << 10
+KEPT_BYTES = 230
+KEPT_BODY_BYTES = 12 << 10
 NO_HEADER: Final[Mapping[str, str]] = {}
 # The job for a call, and a function to call with its future once the call has finished.
 Made = tuple[PackedJob, Callable[[Any], object] | None]
@@ -113,7 +114,9 @@ class CallMaker:
 
     def __init__(self, connection: Connection, queue: str, options: CallOptions, may_wait: Callable[[], bool]) -> None:
         """`may_wait` returns whether earlier calls will finish while the calling thread waits for disk space."""
-        self._connection, self._queue, self.options = connection, queue, options
+        self._connection = connection
+        self._queue = queue
+        self.options = options
         self._wishes = options.wishes or Wishes()
         self.program = Program(connection, queue, self._wishes)
         self._namespace = options.namespace or os.urandom(6).hex()
@@ -122,7 +125,9 @@ class CallMaker:
         self._with_values: tuple[object, list[str], Mapping[str, str]] = None, [], NO_HEADER  # the cache of `_listing`
         self._lock = threading.RLock()
         self._offers: list[PoolOffer] = []
-        self._has_only_old_pools, self._may_take_code = False, True  # what the offers say about the pools
+        # what the offers say about the pools
+        self._has_only_old_pools = False
+        self._may_take_code = True
         self._are_pools_here = options.is_local  # whether all known pools run on this host
         self._runs: set[str] = {CALL, VERSIONED_CALL} if options.is_local else set()
         self._ask_s = self._variables_s = 0.0
@@ -157,7 +162,8 @@ class CallMaker:
                 kwargs = {**kwargs, CLASSES: [*classes]}
         body, like = self.body_of(spec, function, prepared, args, kwargs, used)
         zone_count = values.lost_zones.count
-        packed, header = values.pack(body), like.header
+        packed = values.pack(body)
+        header = like.header
         if values.lost_zones.count != zone_count and not self.options.is_pickled:
             values.lost_zones.warn_since(zone_count, f"an argument of {body['function']}")
         if self._describer is not None:
@@ -185,7 +191,8 @@ class CallMaker:
         used: list[str],
     ) -> tuple[dict[str, Any], PackedJob]:  # fmt: skip
         """Return the body for a call, and a job that lacks only this body. `used` gets the call's stored values."""
-        options, final = self.options, "max_failures" not in spec.options
+        options = self.options
+        final = "max_failures" not in spec.options
         with self._lock:
             try:
                 if options.wishes is not None:
@@ -273,7 +280,8 @@ class CallMaker:
             if self.options.wishes is None or not self.options.is_pickled:
                 return None
             self._look_around()
-            findings, used = self._findings(), list[str]()
+            findings = self._findings()
+            used = list[str]()
             pickled = self._dump(function, findings, None)
             self._header(findings.modules, findings.has_code)
             if self.program.is_refused or self._has_only_old_pools:
@@ -358,7 +366,9 @@ class CallMaker:
             findings = self._findings()
             pickled = self._dump(self.options.initializer, findings, None)
             packed = self._values.pack(pickled, used := list[str](), at_once=True, is_code=True)
-            self.program.initializer, self.program.initial_values, self._start = values.pack(packed), used, findings
+            self.program.initializer = values.pack(packed)
+            self.program.initial_values = used
+            self._start = findings
 
     def _claim_again(self) -> None:
         """Claim the stored values in a new session, and arrange to store again what the broker has lost."""
@@ -406,11 +416,14 @@ class CallMaker:
         self, function: Any, args: Sequence[Any], kwargs: Any, prepared: Prepared | None, final: bool, used: list[str]
     ) -> tuple[str, dict[str, Any], Mapping[str, str]]:
         """Return the task, body and header of a pickled call, and add the hashes of its stored values to `used`."""
-        options, is_of_map = self.options, prepared is not None
+        options = self.options
+        is_of_map = prepared is not None
         arguments = _pickling().dump_atoms(args, kwargs)  # This also imports cloudpickle, which `_constant` needs.
         prepared = prepared or self._constant(function)
         if prepared is not None and arguments is not None and self._start is None:  # Nothing new can be found.
-            findings, pickled, roots = prepared.findings, prepared.pickled, {} if is_of_map else prepared.findings.roots
+            findings = prepared.findings
+            pickled = prepared.pickled
+            roots = {} if is_of_map else prepared.findings.roots
         else:
             findings = self._findings()
             pickled = self._dump(function, findings, None) if prepared is None else prepared.pickled
@@ -432,7 +445,8 @@ class CallMaker:
         classic = partial(function_job, function, args, kwargs, True, final, options.pickled_results)
         if self.program.is_refused or self._has_only_old_pools:
             return *classic(), header
-        self.latest_roots, self._copies_generator = findings.roots, findings.copies_generator
+        self.latest_roots = findings.roots
+        self._copies_generator = findings.copies_generator
         if roots or not is_of_map:
             self.state.update(roots)
         if prepared is not None and prepared.used:
@@ -452,7 +466,8 @@ class CallMaker:
         return *classic(body), header
 
     def _header(self, modules: Any, has_code: bool) -> Mapping[str, str]:
-        program, options = self.program, self.options
+        program = self.program
+        options = self.options
         bundle = program.look(modules, has_code)
         if not (program.has_modules or options.is_pickled):
             return NO_HEADER

@@ -65,7 +65,8 @@ class TaskAccess:
     """The task behind a spec."""
 
     def __init__(self, spec: JobSpec) -> None:
-        self._spec, self._task = spec, spec.source
+        self._spec = spec
+        self._task = spec.source
 
     def has_reuse(self) -> bool:
         return bool(self._task._reuse_ms)

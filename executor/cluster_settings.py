@@ -59,7 +59,8 @@ class Nodes(NamedTuple):
 
     def misfit(self, needs: Needs, limit_ms: int) -> InvalidArgument | None:
         """Return the error for a call that can never run on these nodes, or None."""
-        room, is_in_job = self.room, self.is_in_job
+        room = self.room
+        is_in_job = self.is_in_job
         # A pool gives GPUs only to ranks that have them to themselves.
         gpus = room.gpus // room.ranks if needs.ranks and room.gpus and room.ranks else room.gpus
         amounts = (
@@ -80,7 +81,8 @@ class Nodes(NamedTuple):
                 "request more nodes or CPUs for the batch job" if is_in_job else "raise max_nodes or cpus",
             )
         if limit_ms and room.time_ms is not None and rounded_ms(limit_ms) > room.time_ms:
-            limit, left = duration_text(limit_ms), duration_text(room.time_ms)
+            limit = duration_text(limit_ms)
+            left = duration_text(room.time_ms)
             message = (
                 f"a call has a time_limit of {limit}, and an allocation has {left} left after its start and `save`"
             )

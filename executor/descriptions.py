@@ -73,20 +73,26 @@ def _unwrap_partial(
 
 def _signature(function: Any) -> tuple[str, Sequence[str]]:
     """Return the name of a callable and of its positional parameters. `inspect.signature` may call `__repr__`."""
-    kind, skip = type(function), 1
+    kind = type(function)
+    skip = 1
     if kind is MethodType:
         name, names = _signature(function.__func__)
         return name, names[1:]
     if issubclass(kind, type):
-        name, function = function.__name__, getattr_static(function, "__init__", None)
+        name = function.__name__
+        function = getattr_static(function, "__init__", None)
     elif kind in (FunctionType, BuiltinFunctionType) or (kind.__module__, kind.__name__) == ("numpy", "ufunc"):
-        name, skip = function.__name__, 0
+        name = function.__name__
+        skip = 0
     elif type(inner := _wrapped_by(function)) is FunctionType:
-        name, skip = inner.__name__, 0
+        name = inner.__name__
+        skip = 0
     else:
-        name, function = kind.__name__, getattr_static(kind, "__call__", None)
+        name = kind.__name__
+        function = getattr_static(kind, "__call__", None)
     for _ in range(10):  # A decorator with only *args gets the names of the function that it wraps.
-        inner, is_object = _wrapped_by(function), type(function) is not FunctionType
+        inner = _wrapped_by(function)
+        is_object = type(function) is not FunctionType
         body = getattr_static(type(function), "__call__", None) if is_object else function
         if type(body) is FunctionType:  # A compiled wrapper, such as a cache, is taken to pass on its arguments.
             if (count := body.__code__.co_argcount) > is_object:
@@ -126,7 +132,8 @@ def describe_value(value: Any, depth: int = 2) -> Any:
     if kind.__module__ == "numpy" and issubclass(kind, sys.modules["numpy"].generic) and value.dtype.kind in "biufU":
         kind = type(value := value.item())
     if kind is complex or (str(kind.__module__).partition(".")[0] in _AS_STRINGS):
-        kind, value = str, str(value)
+        kind = str
+        value = str(value)
     if kind is int and not -(2**63) <= value < 2**64:
         return str(value) if value.bit_length() < STRING_MAX else ["<int>"]
     if kind is str and (len(value) > STRING_MAX or value != value.encode(errors="replace").decode()):
@@ -168,7 +175,8 @@ def _text(value: Any, depth: int) -> str:
     def show(item: Any) -> str:
         return found[0] if type(found := describe_value(item, depth - 1)) is list else repr(found)
 
-    kind, name = type(value), type(value).__name__
+    kind = type(value)
+    name = type(value).__name__
     if kind is ParentValue:
         return f"<{value.id}>"
     if issubclass(kind, Enum):

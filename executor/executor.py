@@ -404,7 +404,8 @@ class Executor(futures.Executor):
         return Stage(self, {**options, **of_reuse})
 
     def __repr__(self) -> str:
-        broker, pending = self._broker, sum(it.count_pending() for it in [*self._submitter.readers.values()])
+        broker = self._broker
+        pending = sum(it.count_pending() for it in [*self._submitter.readers.values()])
         where = f"for the queue {self._specs.plain.queue}"
         if broker is not None:
             where = (
@@ -482,7 +483,8 @@ class Executor(futures.Executor):
             raise InvalidArgument(f"reuse is {shown(reuse)}", "give True or False")
         columns = iterable.iterables if isinstance(iterable, _Zip) else (iterable,)
         chunksize = 1 if chunksize == 1 or contains(columns, Handle) else chunksize
-        spec, is_ready = forced(spec, not reuse), _is_ready(iterable) or type(iterable) is _ReadyZip
+        spec = forced(spec, not reuse)
+        is_ready = _is_ready(iterable) or type(iterable) is _ReadyZip
         begin = partial(self._submitter.begin_map, spec, fn, iterable, is_ready, chunksize, buffersize)
         if not progress:
             calls = begin(begun := Begun())

@@ -22,7 +22,8 @@ class CountedCalls(deque[JobFuture | StoredResult]):
         super().__init__()
         self._stack, self._lock = ExitStack(), threading.RLock()
         self._display = self._stack.enter_context(shown_in_python(name, total))
-        self._added, self._is_complete = 0, False
+        self._added = 0
+        self._is_complete = False
 
     def append(self, call: JobFuture | StoredResult) -> None:
         super().append(call)

@@ -23,7 +23,8 @@ log = logging.getLogger("penstock")
 IDLE_BYTES: Final = 256 << 20  # Up to this many bytes of values that several calls have used are kept for later calls.
 SEEN_MAX: Final = 10_000
 CANDIDATES_MAX: Final = 2  # The most files with the same sample that a value is compared with.
-ROOM_S, WARN_S = 0.02, 10.0
+ROOM_S = 0.02
+WARN_S = 10.0
 
 
 @dataclass(slots=True)
@@ -37,7 +38,9 @@ class SharedValues:
     """The large values that one executor has stored. Any thread may call `release`, and one at a time the rest."""
 
     def __init__(self, connection: Connection, kept: Kept, delay_s: float, may_wait: Callable[[], bool]) -> None:
-        self._connection, self._kept, self._delay_s = connection, kept, delay_s
+        self._connection = connection
+        self._kept = kept
+        self._delay_s = delay_s
         self._files = files_of(connection)
         self._may_wait = may_wait
         self._stored: dict[str, _Stored] = {}
@@ -55,9 +58,15 @@ class SharedValues:
         """
         if not pickled.is_large:
             return [pickled.data, [], []]
-        quarter, files = self._connection.session.max_message // 4, self._files
+        quarter = self._connection.session.max_message // 4
+        files = self._files
         # Values that are used for the first time are sent inside the job, up to this many bytes together.
-        inline_bytes = 0 if at_once else STUDY_BYTES * files.is_durable if files else min(INLINE_BYTES, quarter)
+        if at_once:
+            inline_bytes = 0
+        elif files:
+            inline_bytes = STUDY_BYTES * files.is_durable
+        else:
+            inline_bytes = min(INLINE_BYTES, quarter)
 
         def piece(data: Buffer) -> bytes | str:
             nonlocal inline_bytes

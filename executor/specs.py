@@ -29,7 +29,9 @@ class StageSpec:
         options = {**own.options, **self._options}
         if options.get("ranks") and own.source is not None:
             TaskAccess(own).check_ranks(options["ranks"])
-        asked, version, reuse = options.pop("reuse", None), options.pop("version", None), own.reuse
+        asked = options.pop("reuse", None)
+        version = options.pop("version", None)
+        reuse = own.reuse
         if (age_ms := reuse_ms_of(asked)) is not None:
             reuse = Reuse(age_ms, False, reuse and reuse.version)
         reuse = reuse and reuse._replace(version=version or reuse.version)
@@ -60,7 +62,10 @@ class Specs:
         self, plain: JobSpec, options: Mapping[str, Any], broker: LocalBroker | None, is_forced: bool, is_isolated: bool
     ) -> None:
         self.plain = plain if broker is None else broker.fitted(plain)
-        self._options, self._broker, self._is_forced, self._is_isolated = options, broker, is_forced, is_isolated
+        self._options = options
+        self._broker = broker
+        self._is_forced = is_forced
+        self._is_isolated = is_isolated
         self._latest: tuple[object, JobSpec] = None, plain  # the latest task of a local executor, and its spec
 
     def resolve(self, given: Any) -> tuple[JobSpec, Any]:

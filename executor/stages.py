@@ -46,7 +46,9 @@ class Stage(futures.Executor):
     """An executor with other options for its calls. `Executor.options` returns one."""
 
     def __init__(self, executor: Any, options: Mapping[str, Any]) -> None:
-        self._executor, self._options = executor, options  # These may include `reuse` and `version`.
+        # These may include `reuse` and `version`.
+        self._executor = executor
+        self._options = options
         self._spec = StageSpec(options)
 
     def options(self, **options: Any) -> Stage:

@@ -68,7 +68,8 @@ def lock(study: Path) -> int:
     """
     import fcntl  # Windows lacks this module.
 
-    descriptor, end_s = os.open(study / LOCK, os.O_RDWR), time.monotonic() + EXIT_S
+    descriptor = os.open(study / LOCK, os.O_RDWR)
+    end_s = time.monotonic() + EXIT_S
     try:
         while True:
             try:

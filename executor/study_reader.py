@@ -80,7 +80,8 @@ def _relayed(study: Path, directory: Path, stack: ExitStack) -> str:
 
 def _relay(near: zmq.Socket[bytes], target: str, token: Token) -> None:
     """Give each local client an encrypted connection of its own, until the context is terminated."""
-    keys, poller = pair_of(token.secret), zmq.Poller()
+    keys = pair_of(token.secret)
+    poller = zmq.Poller()
     far: dict[bytes, zmq.Socket[bytes]] = {}
     poller.register(near, zmq.POLLIN)
     try:

@@ -68,7 +68,8 @@ class Nullable(Kind):
     """A validator that accepts None (nil on the wire), or any value that the validator `kind` accepts."""
 
     def __init__(self, kind: Kind) -> None:
-        self.kind, self.words = kind, f"{kind.words}, or nil"
+        self.kind = kind
+        self.words = f"{kind.words}, or nil"
 
     def fits(self, value: Any) -> bool:
         return value is None or self.kind.fits(value)
@@ -84,7 +85,8 @@ class Integer(Kind):
     metavar = "INTEGER"
 
     def __init__(self, low: int, high: int = INTEGER_MAX) -> None:
-        self.low, self.high = low, high
+        self.low = low
+        self.high = high
         self.words = f"an integer from {low} {'onwards' if high >= INTEGER_MAX else f'to {high}'}"
 
     def fits(self, value: Any) -> bool:
@@ -191,7 +193,9 @@ class Text(Kind):
         return text
 
     def __init__(self, high: int = 1_000, low: int = 0) -> None:
-        self.high, self.low, self.words = high, low, f"a string of {low} to {high} characters"
+        self.high = high
+        self.low = low
+        self.words = f"a string of {low} to {high} characters"
 
     def fits(self, value: Any) -> bool:
         return type(value) is str and self.low <= len(value) <= self.high
@@ -260,13 +264,16 @@ class Instance(Kind):
     """A validator that accepts any value of exactly one type. The value's contents are checked elsewhere."""
 
     def __init__(self, type_: type, words: str) -> None:
-        self.type, self.words = type_, words
+        self.type = type_
+        self.words = words
 
     def fits(self, value: Any) -> bool:
         return type(value) is self.type
 
 
-FLAG, BIN, MAP = Instance(bool, "true or false"), Instance(bytes, "bin"), Instance(dict, "a map")
+FLAG = Instance(bool, "true or false")
+BIN = Instance(bytes, "bin")
+MAP = Instance(dict, "a map")
 
 
 # -- lists -------------------------------------------------------------------------------------------------------------
@@ -274,7 +281,9 @@ FLAG, BIN, MAP = Instance(bool, "true or false"), Instance(bytes, "bin"), Instan
 
 class ListOf(Kind):
     def __init__(self, item: Kind, high: int, low: int = 1) -> None:
-        self.item, self.high, self.low = item, high, low
+        self.item = item
+        self.high = high
+        self.low = low
         self.words = f"a list of {low} to {high} items, each {item.words}"
 
     def fits(self, value: Any) -> bool:

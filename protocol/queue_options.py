@@ -24,10 +24,16 @@ from .kinds import Bytes, Integer, Kind, Milliseconds, Nullable, OneOf, QueueNam
 from .limits import DELAY_MAX_MS, KEPT_ARGUMENTS_MAX, VALUE_MAX
 from .refusal_texts import describe_unknown
 
-QUEUE, TOPIC, TABLE = "queue", "topic", "table"
+QUEUE = "queue"
+TOPIC = "topic"
+TABLE = "table"
 OWN_NAMES = "penstock."  # The names of the broker's own tables start with this string.
-BY_USER, BY_TENANT = "user", "tenant"  # Who takes turns in a fair queue.
-REJECT, DROP_OLDEST = "reject", "drop_oldest"  # What a queue can do when it is full.
+# Who takes turns in a fair queue.
+BY_USER = "user"
+BY_TENANT = "tenant"
+# What a queue can do when it is full.
+REJECT = "reject"
+DROP_OLDEST = "drop_oldest"
 
 
 class Option(NamedTuple):
@@ -52,7 +58,8 @@ class Option(NamedTuple):
 
 
 _queue, _topic, _table = (partial(Option, (of,)) for of in (QUEUE, TOPIC, TABLE))
-_both, _bounded = partial(Option, (QUEUE, TOPIC)), partial(Option, (QUEUE, TABLE))
+_both = partial(Option, (QUEUE, TOPIC))
+_bounded = partial(Option, (QUEUE, TABLE))
 _retry = partial(_both, on_messages=True)
 
 

@@ -12,11 +12,13 @@ OTHER_CODE: Final = "penstock.other-code"
 SAVED_TYPES: Final = "penstock.types"  # The saved value that describes the types in a job's other saved values.
 INPUTS: Final = "penstock.inputs"  # The saved value with the record of the files and other inputs that a job has used.
 # The flags in the header RECORDED: `version` stands for code and libraries, and the executor has the option `files`.
-VERSIONED, DECLARES_FILES = "+version", "+files"
+VERSIONED = "+version"
+DECLARES_FILES = "+files"
 TESTING_WORKER: Final = "penstock-testing"  # The worker of `penstock.testing` compares fingerprints as a pool does.
 # The argument of `append` for the calls of a study. It says what becomes of the values that earlier jobs have saved.
 SAVED_VALUES: Final = "saved_values"
-CONTINUE, DISCARD = "continue", "discard"
+CONTINUE = "continue"
+DISCARD = "discard"
 FOUND_MAX: Final = 2_000  # The most fingerprints that one request looks up.
 
 

@@ -74,7 +74,8 @@ def within(runs: Sequence[RunFields], first: int, end: int) -> tuple[RunFields, 
     found: list[RunFields] = []
     for at in range(max(0, bisect_right(runs, first, key=_FIRST) - 1), len(runs)):
         run = runs[at]
-        start, stop = run[0], run[0] + run[1]
+        start = run[0]
+        stop = run[0] + run[1]
         if start >= end:
             break
         if first <= start and stop <= end:

@@ -33,7 +33,8 @@ class ClientSocket:
 
     def __init__(self, endpoint: str) -> None:
         self.waiting = WaitingRequests()
-        self.received, self.has_timers = 0, False
+        self.received = 0
+        self.has_timers = False
         # The socket has its own ZeroMQ context, because only terminating the context reliably drops unsent replies.
         self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
         self.socket = self._context.socket(zmq.ROUTER)

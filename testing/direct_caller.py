@@ -60,7 +60,8 @@ class DirectCaller(TaskCaller):
 
     def call(self, jobs: Jobs, reporter: DirectReporter | None) -> list[Frame]:
         """Run these jobs of one task, and return the frames with their results."""
-        self._results, self._reporter = [], reporter
+        self._results = []
+        self._reporter = reporter
         if self._tasks[jobs.task].batch:
             self._search(jobs)
         else:
@@ -69,7 +70,8 @@ class DirectCaller(TaskCaller):
 
     def _search(self, jobs: Jobs) -> None:
         """Run the jobs in as few calls as the task allows. Split a call that raises, so that only its culprits fail."""
-        count, culprits = len(jobs.bodies), []
+        count = len(jobs.bodies)
+        culprits = []
         step = most = min(self._tasks[jobs.task]._batch_max or count, count)
         # While `first` < `suspects_end`, one of the jobs in that range of indexes is known to make the task raise.
         first = suspects_end = after_culprit = 0
@@ -81,7 +83,8 @@ class DirectCaller(TaskCaller):
                 continue
             if end - first == 1 and any(fault.is_culprit for fault in unpack_results(self._results[-1].payload)[1]):
                 culprits.append(next(jobs.metadata.cut(first, end).each()))
-                step, after_culprit = min(most, max(1, first - after_culprit)), end
+                step = min(most, max(1, first - after_culprit))
+                after_culprit = end
             else:
                 step = min(2 * step, most)
             first = end

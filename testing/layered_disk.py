@@ -31,7 +31,8 @@ class LayeredDisk(MemoryDisk):
         super().__init__()
         self._below = below
         self._deleted: dict[str, set[bytes]] = {table: set() for table in self.tables}
-        self.hard, self.floor = saved_state(below.state).hard, below.floor
+        self.hard = saved_state(below.state).hard
+        self.floor = below.floor
         state = {key: row for key, row in below.state.items() if key not in OWN_ROWS}
         if (raw := state.get(b"consensus")) is not None:
             state[b"consensus"] = pack_consensus(Consensus(*unpack_consensus(raw)[:2], history=[(0, Members((NODE,)))]))

@@ -127,7 +127,8 @@ class LoneComm:
 
 
 def _copy(send: Any, receive: Any) -> None:
-    source, target = _array(send), _array(receive)
+    source = _array(send)
+    target = _array(receive)
     # If a buffer is not an array, such as `MPI.IN_PLACE`, there is nothing to copy.
     if source is not None and target is not None:
         flat = target.reshape(-1)

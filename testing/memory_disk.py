@@ -102,7 +102,8 @@ class MemoryDisk:
         keys = self._sorted.get(table)
         if keys is None:
             keys = self._sorted[table] = sorted(self.tables[table])
-        low, high = bisect_left(keys, start), bisect_left(keys, end)
+        low = bisect_left(keys, start)
+        high = bisect_left(keys, end)
         found = keys[max(low, high - limit) : high][::-1] if is_reverse else keys[low : min(high, low + limit)]
         return [(key, self.tables[table][key]) for key in found]
 

@@ -89,7 +89,10 @@ class Nodes:
         if is_cluster:
             node.floor_max = 0  # Keep the whole log, because a test node cannot send a snapshot to a restarted node.
         self.running[number] = node
-        self._requests[number], self._peer_messages[number], self._broken[number], self._lost[number] = [], [], [], []
+        self._requests[number] = []
+        self._peer_messages[number] = []
+        self._broken[number] = []
+        self._lost[number] = []
         self._connect_nodes()
         self._carry_out(number, node.begin(self.now_ms))
         self.settle()
@@ -171,15 +174,20 @@ class Nodes:
         node = self.running[number]
         requests: list[Message] = []
         if not node.pauses_requests:
-            requests, self._requests[number] = self._requests[number], []
-        peer_messages, self._peer_messages[number] = self._peer_messages[number], []
-        broken, self._broken[number] = self._broken[number], []
-        lost, self._lost[number] = self._lost[number], []
+            requests = self._requests[number]
+            self._requests[number] = []
+        peer_messages = self._peer_messages[number]
+        self._peer_messages[number] = []
+        broken = self._broken[number]
+        self._broken[number] = []
+        lost = self._lost[number]
+        self._lost[number] = []
         self._carry_out(number, node.turn(self.now_ms, requests, lost, peer_messages, broken))
 
     def _carry_out(self, number: int, turn: Turn) -> None:
         """Write and send what `Node.turn` returned. As in a real broker, replies and votes follow the writes."""
-        node, disk = self.running[number], self._disks[number]
+        node = self.running[number]
+        disk = self._disks[number]
         if node.errors.unlogged:
             self._error_log.look(node, self.now_ms)
         for other in self.running:

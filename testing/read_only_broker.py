@@ -48,11 +48,13 @@ def shown(folder: Path, files_in: Path | None = None) -> Iterator[Shown]:
 
 def _start(thread: NodeThread, data: StoredData, folder: Path) -> None:
     thread.start_all()
-    around, state = thread.nodes.running[NODE].around, thread.nodes.running[NODE].context.state
+    around = thread.nodes.running[NODE].around
+    state = thread.nodes.running[NODE].context.state
     around.about |= {"cluster": "copy", "data": str(folder.absolute())}
     around.only_reads = True
     if (files := ValueFiles.of(folder)) is not None:
         thread.nodes.running[NODE].context.payload.read_file = files.read
     # Turn off authentication, since anyone who can read the directory can see all data anyway. Hide the live nodes'
     # addresses from clients.
-    state.access, state.addresses = replace(state.access, realm=""), {}
+    state.access = replace(state.access, realm="")
+    state.addresses = {}

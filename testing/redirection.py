@@ -35,7 +35,8 @@ _kept: list[tuple[Broker, list[BaseConnection]]] = []
 def open_redirected_broker() -> Iterator[Broker]:
     """Yield a broker, and close it once the clients that were redirected to it are no longer in use."""
     broker = Broker()
-    redirect, before = factory.Redirect(broker.endpoints, INHERITED), factory.redirect
+    redirect = factory.Redirect(broker.endpoints, INHERITED)
+    before = factory.redirect
     if _kept:
         log.warning(STILL_OPEN)
     factory.redirect = redirect

@@ -66,7 +66,8 @@ class Access:
             await self._app(scope, receive, send)
         if scope["type"] != "http":  # Other protocols, such as WebSocket, are not supported.
             return
-        path, root = scope["path"], self._settings.root_path
+        path = scope["path"]
+        root = self._settings.root_path
         # The reverse proxy has stripped the root path, so put it back.
         if root and path != root and not path.startswith(f"{root}/"):
             scope["path"] = root + path

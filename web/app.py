@@ -51,7 +51,8 @@ def new_app(settings: Settings) -> FastAPI:
 
     # Disable FastAPI's documentation pages, because they load scripts from other sites.
     app = FastAPI(title="Penstock", version=VERSION, docs_url=None, redoc_url=None, lifespan=lifespan)
-    app.state.settings, app.state.callers = settings, callers
+    app.state.settings = settings
+    app.state.callers = callers
     app.include_router(openapi.api)
     openapi.describe(app)
     for router in (health.router, login.router, pages.router):

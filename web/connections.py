@@ -100,7 +100,8 @@ class Connection(HttpToolsProtocol):
 
     def _forget(self) -> None:
         """Mark the connection as not idle, and cancel the header timeout."""
-        self._received, self._has_begun = 0, False
+        self._received = 0
+        self._has_begun = False
         self._idle.pop(self, None)
         self._stop_timer()
 

@@ -36,7 +36,8 @@ async def readyz(request: Request) -> Response:
     If the broker has users, the web server has no right to ask for the status, so it only checks that a node answers.
     """
     # This route is unauthenticated, so cache the result and ask the nodes at most once a second.
-    state, now_s = request.app.state, time.monotonic()
+    state = request.app.state
+    now_s = time.monotonic()
     asked_s, found = getattr(state, "ready", (-FRESH_S, None))
     if found is None or (found.done() and now_s - asked_s > FRESH_S):
         found = asyncio.create_task(_problems(state.settings, state.callers.cluster))

@@ -36,7 +36,8 @@ class Proxies:
             return
         address = _address_in((scope.get("client") or ("",))[0])
         is_local = address is not None and address.is_loopback
-        headers, is_proxy = Headers(scope=scope), self._settings.behind_proxy
+        headers = Headers(scope=scope)
+        is_proxy = self._settings.behind_proxy
         if not (is_proxy or is_local):
             return
         scheme = headers.get("x-forwarded-proto", "").strip().lower()

@@ -55,7 +55,8 @@ def study_panels(study: Summary, timeline: dict[str, Any] | None, root: str | No
         )
         titles = "Function", "Calls", "#Median", "#Longest", "#Total"
         panels.append(_panel("functions", "Functions", _table(titles, rows)))
-    left, right = [], []
+    left = []
+    right = []
     if study.seconds.total:
         lines = report.headline(study)
         facts = "".join(f"<dt>{name[0].upper()}{name[1:]}</dt><dd>{_text(lines[name])}</dd>"
@@ -112,7 +113,8 @@ def _table(titles: Iterable[str], rows: Iterable[str]) -> str:
 
 
 def _figures(study: Summary) -> str:
-    done, dead = study.counts[JobStatus.DONE], study.counts[JobStatus.DEAD]
+    done = study.counts[JobStatus.DONE]
+    dead = study.counts[JobStatus.DEAD]
     figures = [("Done", f"{100 * done // max(1, study.total)} % <small>{done:,} of {study.total:,}</small>", "")]
     figures += [("Dead", f"{dead:,}", "bad")] if dead else []
     if (elapsed_s := study.elapsed_s) is not None:
@@ -172,8 +174,10 @@ def _quarters(low: float, high: float) -> Iterator[float]:
 def _bins(seconds: Distribution) -> tuple[list[float], list[int]]:
     """Return the bounds of the histogram's bars, and the number of jobs in each."""
     logs = {value: log10(max(value, SHORTEST_S)) for value in seconds.counts}
-    low, high = floor(10 * min(logs.values()) - 0.5) / 10, ceil(10 * max(logs.values()) + 0.5) / 10
-    width, counts = (high - low) / BINS_MAX, [0] * BINS_MAX
+    low = floor(10 * min(logs.values()) - 0.5) / 10
+    high = ceil(10 * max(logs.values()) + 0.5) / 10
+    width = (high - low) / BINS_MAX
+    counts = [0] * BINS_MAX
     for value, count in seconds.counts.items():
         counts[min(BINS_MAX - 1, int((logs[value] - low) / width))] += count
     return [10 ** (low + at * width) for at in range(BINS_MAX + 1)], counts

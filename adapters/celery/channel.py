@@ -58,7 +58,9 @@ class Channel(virtual.Channel):
         super().__init__(connection, **options)
         if self.priority_order not in ORDERS:
             raise InvalidArgument(f"priority_order is {self.priority_order!r}", 'give "asc" or "desc"')
-        self._client, self._target, self._routes = connection.penstock, connection.target, connection.routes
+        self._client = connection.penstock
+        self._target = connection.target
+        self._routes = connection.routes
         self._publisher = Publisher(self._client, connection.client, self._create)
         self._timeout_s = connection.client.connect_timeout
         self._window = Window()
@@ -197,7 +199,8 @@ class Channel(virtual.Channel):
 
     def _options(self, message: Mapping[str, Any]) -> dict[str, Any]:
         """Translate a kombu message's priority, expiry, ETA and tenant into Penstock's message options."""
-        properties, headers = message["properties"], message["headers"]
+        properties = message["properties"]
+        headers = message["headers"]
         options: dict[str, Any] = {
             "priority": self._get_message_priority(message, reverse=self.priority_order == "desc")
         }
@@ -257,7 +260,8 @@ class Channel(virtual.Channel):
         self._pullers = [puller for puller in self._pullers if puller.is_alive]
         self._pulled = queues
         if queues:
-            inbox, keep = self.connection.inbox, self._routes.keep
+            inbox = self.connection.inbox
+            keep = self._routes.keep
             self._pullers.append(Puller(self._client, queues, self._window, inbox, self._deliver, keep))
 
     def _deliver(self, arrival: Arrival) -> None:

@@ -84,7 +84,8 @@ class Publisher:
 
     def _confirm(self, timeout_s: float | None) -> None:
         """Wait until all sent tasks are durable. If any were refused, raise the first error."""
-        unconfirmed, self._unconfirmed = self._unconfirmed, []
+        unconfirmed = self._unconfirmed
+        self._unconfirmed = []
         refusals: list[PenstockError] = []
         for sent in unconfirmed:
             try:

@@ -28,10 +28,13 @@ from .patience import Unreachable, as_operational_error, limit, patience_s
 from .waiting import Callbacks, Waiting
 
 # The names of the broker tables for task results and for the state of chords.
-RESULTS, CHORDS = "celery.results", "celery.chords"
+RESULTS = "celery.results"
+CHORDS = "celery.chords"
 CHORD_TTL: Final = "30d"  # How long the rows of a chord that never finishes are kept.
 # The key suffixes of a chord's rows: two counters, and the outcomes of its header tasks.
-ENDED, SIZE, TASKS = "/ended", "/size", "/task/"
+ENDED = "/ended"
+SIZE = "/size"
+TASKS = "/task/"
 
 log = logging.getLogger("penstock")
 
@@ -69,7 +72,8 @@ class ResultBackend(Waiting, BaseKeyValueStoreBackend, SyncBackendMixin):
         return client_of_any(self._targets)
 
     def _table(self, name: str, **options: Any) -> Table:
-        client, name = self._client, self._targets[0].name(name)
+        client = self._client
+        name = self._targets[0].name(name)
         if (client, name) not in self._tables:
             with suppress(PermissionDenied):  # A user who may not create the table can still use an existing table.
                 client.create_table(name, exist_ok=True, **options)
@@ -104,7 +108,8 @@ class ResultBackend(Waiting, BaseKeyValueStoreBackend, SyncBackendMixin):
         return None if row is None else row.value
 
     def mget(self, keys: Iterable[str]) -> list[Any]:
-        keys, table = [*keys], self._results
+        keys = [*keys]
+        table = self._results
         rows = [row for at in range(0, len(keys), ROWS_MAX) for row in table.get_many(keys[at : at + ROWS_MAX])]
         return [None if row is None else row.value for row in rows]
 
@@ -117,7 +122,8 @@ class ResultBackend(Waiting, BaseKeyValueStoreBackend, SyncBackendMixin):
         """
         meta = self._get_result_meta(result=result, state=state, traceback=traceback, request=request)
         meta["task_id"] = bytes_to_str(task_id)
-        key, (written, version) = self.get_key_for_task(task_id), self._latest
+        key = self.get_key_for_task(task_id)
+        (written, version) = self._latest
         row = key, self.encode(meta), version if key == written else 0
         alone = partial(super()._store_result, task_id, result, state, traceback, request, **options)
         if key in self._unstored:
@@ -265,7 +271,8 @@ class ResultBackend(Waiting, BaseKeyValueStoreBackend, SyncBackendMixin):
 
 def _request_of(message: Any) -> Context:
     """Rebuild a task's request context, including its chord and callbacks, from its message."""
-    headers, kind = message["headers"], message["content-type"]
+    headers = message["headers"]
+    kind = message["content-type"]
     read = Message(
         message["body"], None, kind, message["content-encoding"], headers=headers, accept=[kind], postencode="utf-8"
     )

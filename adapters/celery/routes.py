@@ -148,7 +148,8 @@ class Routes:
         """Restore what a lease that expired has taken with it, and delete the unique queues of dead consumers."""
         with self._lock:
             if self._hold is not None and self._hold.lost:
-                lost, self._hold = self._hold, self._client.hold(LEASE)
+                lost = self._hold
+                self._hold = self._client.hold(LEASE)
                 try:
                     for queue in self._own:
                         self.create_temporary(queue)

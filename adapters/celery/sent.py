@@ -47,8 +47,9 @@ class SentTasks:
             # Drop any old entry with the same offset, left from a queue that was deleted and recreated.
             self._take(queue, offset)
             if queue not in self._streams or self._streams[queue][0].incarnation != ref.incarnation:
-                for key in [key for key in self._messages if key[0] == queue] if queue in self._streams else ():
-                    self._take(*key)
+                if queue in self._streams:
+                    for key in [key for key in self._messages if key[0] == queue]:
+                        self._take(*key)
                 self._streams[queue] = ref, OutcomeStream(queue, receipt.log_index)
             self._messages[queue, offset] = message
             self._bytes += _size(message)

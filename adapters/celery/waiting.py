@@ -52,7 +52,8 @@ class Rows:
             args = {"table": table.name, "after": self._position, "limit": ROWS_MAX, "wait_ms": wait_ms, **where}
             answer = yield from read_rows(table._connection, Request("rows_changes", args, wait_ms=wait_ms))
             if answer.body["reset"]:  # The node has forgotten some of the changes.
-                self.unread, self._position = [*self.versions], 0
+                self.unread = [*self.versions]
+                self._position = 0
                 return []
             self._position = answer.body["next"]
             found = [(key, row) for key, _, row in answer.body["changes"]]
@@ -183,7 +184,8 @@ class Waiting:
         """
         self._ensure_not_eager()
         ids = {self.get_key_for_task(id): id for id in task_ids}
-        rows, deadline = Rows(ids), Deadline(None if timeout is None else max(0, timeout))
+        rows = Rows(ids)
+        deadline = Deadline(None if timeout is None else max(0, timeout))
         interval_s = interval or INTERVAL_S
         tick = Deadline(interval_s)
         while rows.versions:

@@ -22,7 +22,8 @@ class PenstockConfig(AppConfig):
         from .connections import HOOKS, fresh_connections
         from .event_loop import in_request
 
-        defaults.outbox, context.call_hook = outbox, in_request
+        defaults.outbox = outbox
+        context.call_hook = in_request
         if any(app.startswith(self.name) for app in getattr(settings, "TENANT_APPS", ())):
             logging.getLogger("penstock").warning(
                 "%s must be only in SHARED_APPS: no pool submits the jobs that are left in a tenant's outbox", self.name

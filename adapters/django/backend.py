@@ -103,7 +103,8 @@ class Backend(BaseTaskBackend):
         outbox, relay = _modules()
         self.validate_task(task)
         _check_call(task, args, kwargs)
-        token, queue = outbox.new_token(), task.queue_name
+        token = outbox.new_token()
+        queue = task.queue_name
         body = body_of(task, f"{queue}-{token}", normalize_json(args), normalize_json(kwargs), time.time())
         due_s = body["about"]["run_after"]
         spec = with_context(_spec_of(task, self, {"id": token, "due": due_s}))
@@ -149,7 +150,9 @@ class Backend(BaseTaskBackend):
         raise TaskResultDoesNotExist(result_id)
 
     def _result_of(self, first: Job, result_id: str) -> Any:
-        client, queue, job = default_client(), first.queue, first.describe()
+        client = default_client()
+        queue = first.queue
+        job = first.describe()
         while job.retried_as is not None:
             job = client.job(job.retried_as).describe()
         if job.status == JobStatus.EXPIRED and not job.reason:  # The result has expired.
@@ -180,7 +183,8 @@ class Backend(BaseTaskBackend):
             return _run(task, {"args": args, "kwargs": kwargs, "about": about})
 
         made = PoolTask(run, queue=task.queue_name, name=task.module_path, **self.options_of(task))
-        made._queues, made._shares_limit = queues, False
+        made._queues = queues
+        made._shares_limit = False
         return made
 
 
@@ -236,7 +240,8 @@ def _value_of(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
 
 def _run(task: Any, body: dict[str, Any]) -> dict[str, Any]:
     """Run the task in a worker process, and send Django's signals."""
-    job, running = current_job(), running_call()
+    job = current_job()
+    running = running_call()
     try:
         _check_call(task, body["args"], body["kwargs"])
     except TypeError as error:
@@ -245,7 +250,8 @@ def _run(task: Any, body: dict[str, Any]) -> dict[str, Any]:
         raise (OtherVersion(refusal) if body["about"] else refusal) from None
     assert running is not None
     assert running.first_metadata is not None
-    result, now = new_result(task, body, job.queue, job.id), moment(time.time())
+    result = new_result(task, body, job.queue, job.id)
+    now = moment(time.time())
     workers = [""] * running.first_metadata.failures + [f"{socket.gethostname()}:{os.getpid()}"]
     change(result, status=base.TaskResultStatus.RUNNING, started_at=now, last_attempted_at=now, worker_ids=workers)
     signals.task_started.send(Backend, task_result=result)
@@ -257,7 +263,8 @@ def _run(task: Any, body: dict[str, Any]) -> dict[str, Any]:
     except BaseException as error:
         if running.is_killed:  # Only the supervisor knows whether this counts as a failure.
             raise
-        path, trace = f"{type(error).__module__}.{type(error).__qualname__}", "".join(format_exception(error))
+        path = f"{type(error).__module__}.{type(error).__qualname__}"
+        trace = "".join(format_exception(error))
         result.errors.append(base.TaskError(exception_class_path=path, traceback=trace))
         with suppress(PenstockError):  # The task's own error matters more. Its class is then guessed from its name.
             earlier = job._saved.find(RAISED)

@@ -31,7 +31,8 @@ class Commits:
     """Waits for the connections in `waiting` to commit. They may include the row's own database."""
 
     def __init__(self, row: OutboxJob, waiting: Sequence[Any]) -> None:
-        self._row, self._alias = row, row._state.db
+        self._row = row
+        self._alias = row._state.db
         self._left = {connection.alias for connection in waiting}
         self._is_over = threading.Event()
         self._is_dropped = False
@@ -67,7 +68,8 @@ class Commits:
 
     def _release(self) -> None:
         """Let a sweeper submit the row, in case another callback fails before `_submit`."""
-        row, call = self._row, call_of(self._row)
+        row = self._row
+        call = call_of(self._row)
         row.call = Call(*call[:3]).pack()
         try:
             # A sweeper may have given up a row that was committed ahead of the transactions.

@@ -78,7 +78,8 @@ async def await_in_request(function: Callable[[], T]) -> T:
     """Call a function where the caller's database connections are. Unlike `in_request`, let the event loop go on."""
     if can_query():
         return function()
-    thread, function = _thread_of_queries(), _with_schema(function)
+    thread = _thread_of_queries()
+    function = _with_schema(function)
     with _loop_hidden():
         if _has_connections(thread):
             return function()
@@ -93,7 +94,8 @@ def in_request(function: Callable[[], T], is_optional: bool = False) -> T:
     """
     if can_query():
         return function()
-    thread, function = _thread_of_queries(), _with_schema(function)
+    thread = _thread_of_queries()
+    function = _with_schema(function)
     with _loop_hidden():
         if _has_connections(thread):
             return function()
@@ -118,7 +120,8 @@ def run_in(loop: asyncio.AbstractEventLoop, awaitable: Awaitable[Any]) -> Any:
     over = threading.Event()
     thread = None if loop.is_running() else threading.Thread(target=_drive, args=[loop, over], daemon=True)
     # `async_to_sync` uses the loop that has called this thread, and otherwise creates a loop for this call alone.
-    caller, before = SyncToAsync.threadlocal, {**vars(SyncToAsync.threadlocal)}
+    caller = SyncToAsync.threadlocal
+    before = {**vars(SyncToAsync.threadlocal)}
     caller.main_event_loop, caller.main_event_loop_pid = loop, os.getpid()
     if thread is not None:
         loop.call_soon((started := threading.Event()).set)

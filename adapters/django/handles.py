@@ -33,7 +33,9 @@ class PendingJob(Handle):
 
     def __init__(self, row: OutboxJob, unpack: Unpacker | None) -> None:
         self.queue: str = row.queue
-        self._token, self._alias, self._unpack = row.token, row._state.db, unpack
+        self._token = row.token
+        self._alias = row._state.db
+        self._unpack = unpack
         self._job: Job | None = None
 
     def __repr__(self) -> str:
@@ -93,7 +95,8 @@ class PendingJob(Handle):
                 raise NotFound(
                     "the job does not exist", "its transaction was rolled back, or is still open in another thread"
                 )
-            job._unpack, self._job = self._unpack, job
+            job._unpack = self._unpack
+            self._job = job
         return self._job
 
 
@@ -101,7 +104,8 @@ class AsyncPendingJob(Handle):
     """A job in the outbox, with the methods of `AsyncJob`. `id` and `offset` are known once a method was awaited."""
 
     def __init__(self, pending: PendingJob) -> None:
-        self.queue, self._pending = pending.queue, pending
+        self.queue = pending.queue
+        self._pending = pending
 
     @property
     def job_id(self) -> str:

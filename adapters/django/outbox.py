@@ -46,12 +46,18 @@ def _store(spec: JobSpec, args: Any, token: str) -> PendingJob | None:
     around = _in_transactions()
     if not around and not any(is_stand_in(it.id) for it in parents_of(spec.options.get("after"))):
         return None
-    call, usable = _call_of(spec, args), databases()
+    call = _call_of(spec, args)
+    usable = databases()
     preferred = router.db_for_write(OutboxJob)
     if not usable:
         raise ImproperlyConfigured("The database routers must let one database migrate the application 'penstock'.")
     own = min((it for it in around if it.alias in usable), key=lambda it: it.alias != preferred, default=None)
-    alias = own.alias if own is not None else preferred if preferred in usable else usable[0]
+    if own is not None:
+        alias = own.alias
+    elif preferred in usable:
+        alias = preferred
+    else:
+        alias = usable[0]
     # Without autocommit, Django has no on_commit hook, so `manage.py penstock_pool` submits the job later.
     waiting = [it for it in around if _has_hooks(it)] if own is None or _has_hooks(own) else []
     if others := [it.alias for it in waiting if it is not own]:
@@ -109,7 +115,8 @@ def _call_of(spec: JobSpec, args: Any) -> Call:
     A relative delay becomes an absolute due time, so that it does not depend on when the job is relayed.
     """
     spec, body = job_for(OUTBOX, spec.queue, args, spec, spec.options)
-    given, properties = with_headers(spec.options, spec.headers), spec.pack(body).args
+    given = with_headers(spec.options, spec.headers)
+    properties = spec.pack(body).args
     if "tenant" in properties:
         given["tenant"] = properties["tenant"]
     given.pop("delay", None)

@@ -103,7 +103,8 @@ def relay_after_commit(row: OutboxJob) -> None:
 
 def relay(row: OutboxJob) -> None:
     """Submit a job unless it has already been submitted, and delete it from the outbox."""
-    client, call = default_client(), call_of(row)
+    client = default_client()
+    call = call_of(row)
     if call.options.get("after"):
         if (linked := _with_parents(client, call)) is None:
             log.error("%s is dropped, because the transaction of a job that it waits for was rolled back", row)
@@ -194,7 +195,8 @@ def job_of(client: Client, queue: str, token: str) -> Job | None:
     ref = QueueRef(queue)
     with suppress(NotFound):
         row, of_queue = client._run(get_rows(client._connection, TABLE, [token, f"{token}/queue"]))
-        found, ref.incarnation = token if row is None else row.value, of_queue and of_queue.value
+        found = token if row is None else row.value
+        ref.incarnation = of_queue and of_queue.value
     if isinstance(found, str):
         with suppress(NotFound):
             found = client._run(ref.tie(find_jobs(queue, [found])))[0]
@@ -212,7 +214,8 @@ def databases() -> list[str]:
 
 
 def has_outbox(alias: str) -> bool:
-    connection, table = connections[alias], OutboxJob._meta.db_table
+    connection = connections[alias]
+    table = OutboxJob._meta.db_table
     if connection.vendor != "postgresql":
         return table in connection.introspection.table_names()
     with connection.cursor() as cursor:  # With django-tenants, introspection sees only the first schema of the path.
@@ -234,7 +237,8 @@ def sweep(alias: str, is_eager: bool = False) -> int:
     A job that the broker refuses stays in the outbox, and does not hold up the other jobs. With `is_eager`, as in
     tests, even jobs that were just added are submitted, and a refusal is raised.
     """
-    rows, count = OutboxJob.objects.using(alias), 0
+    rows = OutboxJob.objects.using(alias)
+    count = 0
     for row in (rows.all() if is_eager else rows.filter(sweep_at__lte=timezone.now())).order_by("pk")[:SWEEP_ROWS]:
         try:
             if is_eager or _is_ready(row):
@@ -250,7 +254,8 @@ def sweep(alias: str, is_eager: bool = False) -> int:
 
 def _is_ready(row: OutboxJob) -> bool:
     """Return whether a row may be submitted. A row that waits for other databases is left to its process."""
-    call, same = call_of(row), OutboxJob.objects.using(row._state.db).filter(pk=row.pk)
+    call = call_of(row)
+    same = OutboxJob.objects.using(row._state.db).filter(pk=row.pk)
     if not call.waits:
         return True
     if row.error != WAITING:

@@ -113,8 +113,14 @@ def _error(reason: str, last: Mapping[str, Any], is_last: bool, known: str | Non
 
     The broker keeps only the last attempt's traceback. Unless the class path is `known`, it is sought there.
     """
-    name, trace = reason.partition(":")[0], str(last.get("traceback") or "")
+    name = reason.partition(":")[0]
+    trace = str(last.get("traceback") or "")
     paths = re.findall(rf"(?m)^([\w.]+\.{re.escape(name)})(?::|$)", trace)
     is_builtin = isinstance(kind := getattr(builtins, name, None), type) and issubclass(kind, BaseException)
-    path = paths[-1] if paths else f"builtins.{name}" if is_builtin else _NO_EXCEPTION
+    if paths:
+        path = paths[-1]
+    elif is_builtin:
+        path = f"builtins.{name}"
+    else:
+        path = _NO_EXCEPTION
     return base.TaskError(exception_class_path=known or path, traceback=trace if is_last and trace else reason)

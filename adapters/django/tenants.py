@@ -20,7 +20,8 @@ T = TypeVar("T")
 
 def chosen_tenants() -> dict[str, Any]:
     """Return the tenant of each of the caller's connections that is not in the public schema."""
-    public, known = getattr(settings, "PUBLIC_SCHEMA_NAME", "public"), connections.all(initialized_only=True)
+    public = getattr(settings, "PUBLIC_SCHEMA_NAME", "public")
+    known = connections.all(initialized_only=True)
     return {it.alias: it.tenant for it in known if hasattr(it, "set_tenant") and it.schema_name != public}
 
 

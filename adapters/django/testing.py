@@ -38,7 +38,8 @@ class Broker(testing.Broker):
 
         With `until_empty`, the broker's clock then moves on until all delayed jobs and retries have run, too.
         """
-        ran, tasks = testing.Ran(), project_tasks()
+        ran = testing.Ran()
+        tasks = project_tasks()
         _sweep()
         while True:
             by_queue = self._by_queue(tasks)

@@ -31,7 +31,8 @@ def run(call: bytes) -> Any:
 def shared_arrays(batch: Any) -> Counter[int]:
     """Return the ids of the large arrays and tables that several calls of a batch share, with the number of calls."""
     given = [it for _, args, kwargs in getattr(batch, "items", ()) for it in _by_id(args, kwargs).values()]
-    counts, objects = Counter(map(id, given)), {id(it): it for it in given}
+    counts = Counter(map(id, given))
+    objects = {id(it): it for it in given}
     return Counter({key: count for key, count in counts.items() if count > 1 and _is_large(objects[key])})
 
 

@@ -34,7 +34,8 @@ from ..state.state import State
 from .schedules import follow_rights, resume_allowed, schedule_of
 from .sessions import end_sessions_of
 
-USERS_MAX, ROLES_MAX = 10_000, 1_000
+USERS_MAX = 10_000
+ROLES_MAX = 1_000
 KEYS_MAX = 1_000  # The most keys per user. Logins, tokens, and tokens issued by other tokens are counted separately.
 LOGIN_MS = 12 * 3_600_000  # The longest lifetime of a login key. Clients renew the key.
 # How long an expired key is kept. A client that logged in with the key may still acknowledge or return the messages
@@ -81,7 +82,8 @@ def secure(state: State, entry: Entry, command: cmd.Secure) -> Body:
 
 
 def set_user(state: State, entry: Entry, command: cmd.SetUser) -> Body:
-    access, name = table_of(state), command.name
+    access = table_of(state)
+    name = command.name
     if command.create:
         if access.find(name) is not None:
             raise AlreadyExists(f"user {name} exists already", "choose another name, or update the existing user")
@@ -112,7 +114,8 @@ def set_user(state: State, entry: Entry, command: cmd.SetUser) -> Body:
 
 def remove_user(state: State, entry: Entry, command: cmd.RemoveUser) -> Body:
     """Remove a user and all of the user's keys. Jobs that the user submitted are kept."""
-    user, access = user_of(state, command.name), state.access
+    user = user_of(state, command.name)
+    access = state.access
     changed = replace(
         access,
         users={id: other for id, other in access.users.items() if id != user.id},
@@ -126,7 +129,8 @@ def remove_user(state: State, entry: Entry, command: cmd.RemoveUser) -> Body:
 
 def give_schedule(state: State, entry: Entry, command: cmd.GiveSchedule) -> Body:
     """Transfer a schedule to another user, who must have the right to push to the schedule's queue."""
-    schedule, user = schedule_of(state, command.name), user_of(state, command.user)
+    schedule = schedule_of(state, command.name)
+    user = user_of(state, command.user)
     if PUSH not in rights_on(schedule.queue, state.access.grants_of(user.id)):
         raise InvalidArgument(
             f"{user.name} may not push to {schedule.queue}, where the schedule {schedule.name} creates its jobs",
@@ -157,7 +161,8 @@ def user_info(user: User) -> Body:
 
 def set_role(state: State, entry: Entry, command: cmd.SetRole) -> Body:
     """Add a role, or replace the grants of an existing role."""
-    access, name = table_of(state), command.name
+    access = table_of(state)
+    name = command.name
     _check_not_built_in(name)
     grants = tuple(dict.fromkeys(_grants_in(state, command.grants)))
     # If custom roles could have the admin right, it would be hard to see who the admins are and whether a change
@@ -177,7 +182,8 @@ def set_role(state: State, entry: Entry, command: cmd.SetRole) -> Body:
 
 def remove_role(state: State, entry: Entry, command: cmd.RemoveRole) -> Body:
     """Remove a role and take it away from all users, so that they do not get a later role with the same name."""
-    access, name = table_of(state), command.name
+    access = table_of(state)
+    name = command.name
     _check_not_built_in(name)
     if name not in access.roles:
         raise NotFound(describe_missing("role", name), "look at the list of roles for the name")
@@ -213,7 +219,8 @@ def owner_of(state: State, entry: Entry, name: str | None) -> User:
     """Return the user called `name`. If `name` is None, return the user whose session sent the command in `entry`."""
     if name is not None:
         return user_of(state, name)
-    access, session = table_of(state), state.sessions.get(entry.session)
+    access = table_of(state)
+    session = state.sessions.get(entry.session)
     user = None if session is None else access.users.get(session.user)
     if user is None:
         raise InvalidArgument(
@@ -233,7 +240,9 @@ def add_key(state: State, entry: Entry, command: cmd.AddKey) -> Body:
     A new password replaces the old password and ends all of the user's logins. Tokens remain valid, and the reply lists
     them.
     """
-    user, access, public = owner_of(state, entry, command.user), state.access, command.public
+    user = owner_of(state, entry, command.user)
+    access = state.access
+    public = command.public
     now_ms = state.clock.at(entry.stamp_ms)
     if len(public) != KEY_BYTES:
         raise InvalidArgument(f"public has {len(public)} bytes", f"the public part of a key has {KEY_BYTES}")
@@ -342,7 +351,8 @@ def _no_such_key(state: State, entry: Entry, command: cmd.RemoveKey) -> NotFound
 
 def allow_passwords(state: State, entry: Entry, command: cmd.AllowPasswords) -> Body:
     """Enable or disable passwords. Without passwords every user needs a token, so an admin must already have one."""
-    access, now_ms = table_of(state), state.clock.at(entry.stamp_ms)
+    access = table_of(state)
+    now_ms = state.clock.at(entry.stamp_ms)
     if not command.allowed:
         if not _has_admin_token(access, now_ms):
             raise InvalidArgument(

@@ -88,14 +88,17 @@ def configure(state: State, entry: Entry, command: cmd.Configure) -> Body:
 
 def _switch_options(state: State, queue: Queue, options: Options, command: cmd.Configure) -> list[str]:
     """Put a queue's checked options into effect, and return notes about the data that keeps an old time."""
-    old, overrides, queue.options = queue.options, queue.overrides(), options
+    old = queue.options
+    overrides = queue.overrides()
+    queue.options = options
     if state.protocol < LONG_LIFE_PROTOCOL:
         return []
-    for name in RETRY_OPTIONS if queue.kind == QUEUE else ():
-        if name in command.unset:
-            queue.set_options.pop(name, None)
-        elif name in command.options:
-            queue.set_options[name] = True
+    if queue.kind == QUEUE:
+        for name in RETRY_OPTIONS:
+            if name in command.unset:
+                queue.set_options.pop(name, None)
+            elif name in command.options:
+                queue.set_options[name] = True
     state.note_unmeasured(queue)
     if options.rate is not None:
         queue.rate_limiter.change(old.rate, options.rate, state.stamp_ms)
@@ -162,12 +165,14 @@ def purge(state: State, entry: Entry, command: cmd.Purge) -> Body:
     if queue.kind != QUEUE:
         raise InvalidArgument(f"{queue.name} is a topic and cannot be purged", "trim it, or set its retention")
     leased = sorted(span for lease in state.leases_of(queue) for span in lease.spans)
-    for first, end in waiting_ranges(state, queue, 0, queue.next) if queue.job_records.rows or queue.dependents else ():
-        queue.job_records.drop(first, end)
-        # Jobs that depend on a purged job treat it as failed.
-        state.parent_ends += queue.dependents.ended(first, end, "purged")
-    for first, end in waiting_ranges(state, queue, 0, queue.next) if queue.arrays.unfinished else ():
-        queue.arrays.purged.add(first, end)
+    if queue.job_records.rows or queue.dependents:
+        for first, end in waiting_ranges(state, queue, 0, queue.next):
+            queue.job_records.drop(first, end)
+            # Jobs that depend on a purged job treat it as failed.
+            state.parent_ends += queue.dependents.ended(first, end, "purged")
+    if queue.arrays.unfinished:
+        for first, end in waiting_ranges(state, queue, 0, queue.next):
+            queue.arrays.purged.add(first, end)
     queue.arrays.finish_purged(state.stamp_ms)
     queue.waiting_batches.clear()
     if queue.sizes.bytes:
@@ -211,7 +216,8 @@ def forget_outcomes(state: State, entry: Entry, command: cmd.ForgetOutcomes) -> 
 
 def hold(state: State, entry: Entry, command: cmd.Hold) -> Body:
     """Grant a lease without messages, to which the session can bind rows and queues."""
-    session, ends_ms = state.sessions[entry.session], entry.stamp_ms + command.lease_ms
+    session = state.sessions[entry.session]
+    ends_ms = entry.stamp_ms + command.lease_ms
     if len(session.holds) >= HOLDS_MAX:
         raise LimitReached(f"this session has {HOLDS_MAX} leases without messages, which is the limit", "release some")
     state.changes += 1

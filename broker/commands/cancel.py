@@ -31,7 +31,8 @@ def cancel(state: State, entry: Entry, command: cmd.Cancel) -> Body:
     """
     queue = job_queue(state, command.queue)
     group = queue.groups[""]
-    first, end = command.offset, command.offset + command.count
+    first = command.offset
+    end = command.offset + command.count
     if not 0 <= first < end <= queue.next:
         missing = first if not 0 <= first < queue.next else queue.next
         raise NotFound(f"there is no job {queue.name}/{missing}", "look at the list of jobs for its number")
@@ -77,7 +78,8 @@ def _leased(state: State, queue: Queue, first: int, end: int) -> Iterator[tuple[
             continue
         taken = lease.take(ranges)
         assert taken is not None, ranges
-        holder, session = holder_of(state, lease), state.sessions.get(lease.session)
+        holder = holder_of(state, lease)
+        session = state.sessions.get(lease.session)
         # Any session may extend a shared lease, so there is no single session to notify.
         if lease.shared_by is not None:
             session = None
@@ -93,7 +95,8 @@ def _leased(state: State, queue: Queue, first: int, end: int) -> Iterator[tuple[
 def waiting_ranges(state: State, queue: Queue, first: int, end: int) -> Iterator[tuple[int, int]]:
     """Yield the ranges of messages in [first, end) that are neither leased nor finished, in ascending order."""
     group = queue.groups[""]
-    first, end = max(first, group.floor), min(end, queue.next)
+    first = max(first, group.floor)
+    end = min(end, queue.next)
     # For a short range, checking each message is faster than scanning every lease.
     if end - first < max(SHORT, len(state.leases)):
         unfinished = (offset for start, stop in group.ended.gaps(first, end) for offset in range(start, stop))

@@ -65,7 +65,8 @@ class Wanted:
 
 
 def complete(state: State, entry: Entry, command: cmd.Complete) -> Body:
-    lease, wanted = state.leases.get(command.lease), Wanted()
+    lease = state.leases.get(command.lease)
+    wanted = Wanted()
     if lease is not None and state.is_held_by(lease, entry.session):
         for name, count, size, *_ in command.outputs:
             wanted.add(name, count, size)

@@ -32,17 +32,18 @@ def left_by(queue: Queue, offset: int) -> SavedValues | None:
 
 def take_over(state: State, queue: Queue, asked: Mapping[str, Any], user: int) -> dict[str, Any] | None:
     """Move or delete the saved values of the user's jobs whose ids the next batch takes. Return the batch's headers."""
-    for id in asked.get("ids", ()) if queue.job_records.rows else ():
-        known = queue.message_ids.find(id)
-        if known is None or (saved := left_by(queue, known.offset)) is None:
-            continue
-        if user_of(queue.submitters.run_at(known.offset)[0].submitter) != user:
-            continue
-        queue.job_records.change(known.offset, known.offset + 1, with_saved(None))
-        if asked[SAVED_VALUES] == CONTINUE:  # The batch has only one job.
-            queue.job_records.change(queue.next, queue.next + 1, with_saved(saved))
-            return {FIRST_JOB: f"{queue.name}/{saved.first}"}
-        state.delete_values(queue, saved)
+    if queue.job_records.rows:
+        for id in asked.get("ids", ()):
+            known = queue.message_ids.find(id)
+            if known is None or (saved := left_by(queue, known.offset)) is None:
+                continue
+            if user_of(queue.submitters.run_at(known.offset)[0].submitter) != user:
+                continue
+            queue.job_records.change(known.offset, known.offset + 1, with_saved(None))
+            if asked[SAVED_VALUES] == CONTINUE:  # The batch has only one job.
+                queue.job_records.change(queue.next, queue.next + 1, with_saved(saved))
+                return {FIRST_JOB: f"{queue.name}/{saved.first}"}
+            state.delete_values(queue, saved)
     return None
 
 

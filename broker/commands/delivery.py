@@ -134,10 +134,12 @@ def take_from_lease(
     state.work += RANGE_WORK * len(ranges)
     if taken is None:
         raise not_held(lease, ranges)
-    queue, count = state.queues.of(lease), sum([span.end - span.first for span in taken])
+    queue = state.queues.of(lease)
+    count = sum([span.end - span.first for span in taken])
     state.count_returned(lease, taken, runs if is_settled or runs else None)
     if is_settled and (figures := state.job_figures.counting(queue, entry.index)) is not None:
-        names, run_ms = lease.group.kinds.names, entry.stamp_ms - lease.since_ms
+        names = lease.group.kinds.names
+        run_ms = entry.stamp_ms - lease.since_ms
         if len(names) == 1:
             figures.count_run(names[0], run_ms, count)
         else:
@@ -159,8 +161,9 @@ def not_held(lease: Lease, ranges: cmd.Ranges) -> LeaseLost:
 
 def ack(state: State, entry: Entry, command: cmd.Ack) -> Body:
     queue, group, taken = take_from_lease(state, entry, command.lease, command.ranges)
-    for span in taken if queue.job_records.rows else ():
-        queue.job_records.drop(span.first, span.end)
+    if queue.job_records.rows:
+        for span in taken:
+            queue.job_records.drop(span.first, span.end)
     finish(state, queue, group, taken, ACKED)
     return {}
 

@@ -31,7 +31,8 @@ from .cancel import cancel_range
 from .endings import TTL_OVER, end_messages, record_cancelled
 
 # The values of `on_failure`, which decides what happens to a job when one of its parents fails.
-CANCEL, RELEASE = "cancel", "release"
+CANCEL = "cancel"
+RELEASE = "release"
 RESOLVED_MAX = 250  # The most batches that one command resolves; see `State.step`.
 Parents = Sequence[tuple[str, int, int]]  # Each item is a range of jobs: (queue name, first offset, count).
 
@@ -56,7 +57,10 @@ def wait_for_parents(
 
     Return False if the parents have all finished and the batch can run right away.
     """
-    left, failed, cause, child = 0, False, "", (queue.id, first)
+    left = 0
+    failed = False
+    cause = ""
+    child = (queue.id, first)
     on_failure = asked.get("on_failure", CANCEL)
     for name, start, some in after:
         parent = state.queue(name)
@@ -64,7 +68,8 @@ def wait_for_parents(
         unfinished = parent.groups[""].unfinished_between(start, stop)
         left += unfinished
         if not failed and on_failure == CANCEL and (outcome := _first_failed(parent, start, stop)) is not None:
-            failed, cause = True, cause_of(state.named(parent), outcome.first, outcome.status)
+            failed = True
+            cause = cause_of(state.named(parent), outcome.first, outcome.status)
         if unfinished:
             parent.dependents.add(start, stop, child, unfinished)
             state.touched_queues.add(parent.id)
@@ -157,8 +162,10 @@ def forget_queue(state: State, queue: Queue) -> None:
 
 
 def end_orphans(state: State, entry: Entry, command: cmd.EndOrphans) -> Body:
-    queue, reason = state.queue(command.queue), f"{PARENT_FAILED}: the queue {command.parent} was deleted"
-    batch, child = queue.waiting_batches.values.get((command.first,)), (queue.id, command.first)
+    queue = state.queue(command.queue)
+    reason = f"{PARENT_FAILED}: the queue {command.parent} was deleted"
+    batch = queue.waiting_batches.values.get((command.first,))
+    child = (queue.id, command.first)
     extent = queue.extents.at(command.first)
     if command.parent not in state.queues.deleted_parents(properties := extent.properties or {}):
         marks = {INCARNATIONS: (*properties.get(INCARNATIONS, ()), (command.parent, "deleted"))}

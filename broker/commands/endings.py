@@ -84,7 +84,8 @@ def record_failure(state: State, queue: Queue, failed: Span, reason: FailureReas
     """
     if queue.kind != QUEUE:
         return
-    holder, text = reason.holder, reason.text[:REASON_KEPT_MAX]
+    holder = reason.holder
+    text = reason.text[:REASON_KEPT_MAX]
     failure = Failure(state.stamp_ms, holder.since_ms, failed.attempt, reason.how, holder.owner, text)
     queue.job_records.change(failed.first, failed.end, job_records.with_failure(failure, reason.error or b""))
     state.touched_queues.add(queue.id)
@@ -92,10 +93,11 @@ def record_failure(state: State, queue: Queue, failed: Span, reason: FailureReas
 
 def record_runs(queue: Queue, spans: list[Span], runs: cmd.Runs, holder: Holder, open_ms: int = 0) -> None:
     """Add the runs of the jobs in `spans` to their records. See `StoredRun` for `open_ms`."""
-    for span in spans if runs and queue.kind == QUEUE else ():
-        for run in within(runs, span.first, span.end):
-            change = job_records.with_run(StoredRun(span.attempt, holder.owner, run, open_ms))
-            queue.job_records.change(run[0], run[0] + run[1], change)
+    if runs and queue.kind == QUEUE:
+        for span in spans:
+            for run in within(runs, span.first, span.end):
+                change = job_records.with_run(StoredRun(span.attempt, holder.owner, run, open_ms))
+                queue.job_records.change(run[0], run[0] + run[1], change)
 
 
 def record_outcome(
@@ -206,7 +208,8 @@ def drop_oldest(state: State, queue: Queue, count: int, size: int | None) -> Non
 
     Leased messages do not count towards `max_messages`. If `size` is None, `max_bytes` is ignored.
     """
-    group, options = queue.groups[""], queue.options
+    group = queue.groups[""]
+    options = queue.options
     while True:
         excess = 0
         if options.max_messages is not None:

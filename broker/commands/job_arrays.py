@@ -25,10 +25,14 @@ TOO_MANY_DEAD = "too many jobs of its array have died"
 
 def keep_array(state: State, entry: Entry, command: cmd.KeepArray) -> Body:
     """Declare jobs as an array, or add them to an array of the same user."""
-    queue, user, wanted = job_queue(state, command.queue), state.user_in(entry.session), RangeSet()
+    queue = job_queue(state, command.queue)
+    user = state.user_in(entry.session)
+    wanted = RangeSet()
     for first, count in command.jobs:
         wanted.include(first, first + count)
-    arrays, jobs, id = queue.arrays, tuple(wanted), command.array
+    arrays = queue.arrays
+    jobs = tuple(wanted)
+    id = command.array
     if command.ended_ms is None and jobs[-1][1] > queue.next:
         raise NotFound(f"there is no job {queue.name}/{jobs[-1][1] - 1}", "submit the jobs first")
     if command.ended_ms is not None and queue.next:
@@ -36,10 +40,11 @@ def keep_array(state: State, entry: Entry, command: cmd.KeepArray) -> Body:
     # With a very short `result_ttl`, the array may have expired between two requests.
     if (known := arrays.get(id)) is None or known.user != user:
         id = entry.index
-        for other in next(arrays.along(*jobs[0])).ids if command.ended_ms is None else ():
-            if arrays[other][:2] == (user, jobs):
-                _limit(state, queue, other, command.max_dead)
-                return {"array": other}
+        if command.ended_ms is None:
+            for other in next(arrays.along(*jobs[0])).ids:
+                if arrays[other][:2] == (user, jobs):
+                    _limit(state, queue, other, command.max_dead)
+                    return {"array": other}
     if command.ended_ms is None:  # The exporting broker has applied the limits already.
         parts = [*islice((part for some in jobs for part in arrays.along(*some)), RANGES_MAX + 1)]
         shared = {part.ids for part in parts if len(part.ids) >= ARRAYS_OF_JOB_MAX}
@@ -81,8 +86,9 @@ def stop_arrays(state: State) -> None:
 def keep_sent(state: State, entry: Entry, batches: Sequence[cmd.AppendMessages], offsets: Sequence[int]) -> None:
     """Declare the jobs that this entry has just appended at `offsets` as one array for each queue."""
     sent: dict[str, list[Range]] = {}
-    for batch, first in zip(batches, offsets, strict=True) if state.protocol >= RESULTS_PROTOCOL else ():
-        sent.setdefault(batch.queue, []).append((first, first + batch.count))
+    if state.protocol >= RESULTS_PROTOCOL:
+        for batch, first in zip(batches, offsets, strict=True):
+            sent.setdefault(batch.queue, []).append((first, first + batch.count))
     for name, jobs in sent.items():
         if jobs[-1][1] - jobs[0][0] > 1 and (queue := state.queue(name)).kind == QUEUE:
             left = queue.groups[""].unfinished_between

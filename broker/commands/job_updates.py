@@ -107,13 +107,16 @@ def save(state: State, entry: Entry, command: cmd.SaveValue) -> Body:
     that may pull from the queue can save a value if it knows the lease id. A process that has lost the job does not
     know the id of the new lease.
     """
-    queue, lease, offset = job_queue(state, command.queue), state.leases.get(command.lease), command.offset
+    queue = job_queue(state, command.queue)
+    lease = state.leases.get(command.lease)
+    offset = command.offset
     if lease is None or lease.queue_id != queue.id or lease.split(((offset, 1),)) is None:
         raise LeaseLost(
             f"lease {command.lease} does not hold job {queue.name}/{offset}",
             "the lease has ended and another consumer may have the job, or the job was cancelled",
         )
-    record, name = queue.job_records.at(offset), command.name
+    record = queue.job_records.at(offset)
+    name = command.name
     saved = SavedValues(offset, ()) if record is None or record.saved is None else record.saved
     if name not in saved.names:
         if len(saved.names) >= SAVED_MAX:
@@ -164,7 +167,9 @@ def forget_jobs(state: State, entry: Entry, command: cmd.ForgetJobs) -> Body:
     If the range is a single job that has not finished, raise InvalidArgument. The jobs in `command.held` are only
     marked, and the primary repeats the command when their children have finished.
     """
-    queue, first, end = job_queue(state, command.queue), command.offset, command.offset + command.count
+    queue = job_queue(state, command.queue)
+    first = command.offset
+    end = command.offset + command.count
     if not 0 <= first < end <= queue.next:
         missing = first if not 0 <= first < queue.next else queue.next
         raise NotFound(f"there is no job {queue.name}/{missing}", "look at the list of jobs for its number")
@@ -175,7 +180,8 @@ def forget_jobs(state: State, entry: Entry, command: cmd.ForgetJobs) -> Body:
     if session is not None:
         session.drop_calls(queue.name, lambda offset: first <= offset < end and has_ended(offset))
     # Jobs that were acked without a result, or are already forgotten, have no outcome.
-    found, held = list(queue.outcomes.between(first, end)), queue.outcomes.held
+    found = list(queue.outcomes.between(first, end))
+    held = queue.outcomes.held
     body = {"forgotten": sum([outcome.count for outcome in found])}
     if command.held or held.total:
         state.touched_queues.add(queue.id)

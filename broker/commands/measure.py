@@ -21,13 +21,15 @@ Weights = Sequence[tuple[int, int, int]]
 def weights_of(state: State, bodies: Sequence[bytes], headers: Headers) -> Weights:
     """Return the sizes of the parts of each message."""
     state.work += len(bodies)
-    weights, seen = [], set[str]()
+    weights = []
+    seen = set[str]()
     for body, header in zip(bodies, headers or [None] * len(bodies), strict=True):
         listed = 0
-        for id in listed_in(header) if header else ():
-            if id not in seen and (value := state.values.get(id)) is not None and not value.is_code:
-                listed += value.size
-            seen.add(id)
+        if header:
+            for id in listed_in(header):
+                if id not in seen and (value := state.values.get(id)) is not None and not value.is_code:
+                    listed += value.size
+                seen.add(id)
         weights.append((inline_size(body), len(packb(header)) if header else 0, listed))
     return weights
 

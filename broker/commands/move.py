@@ -28,14 +28,16 @@ QueuePart = tuple[Queue, int, int]  # A range of messages, as (queue, first offs
 
 def move(state: State, entry: Entry, command: cmd.Move) -> Body:
     """Move the oldest ready messages to another queue. Delayed jobs and jobs that wait for parents are not moved."""
-    queue, target = job_queue(state, command.queue), job_queue(state, command.target)
+    queue = job_queue(state, command.queue)
+    target = job_queue(state, command.target)
     if queue is target:
         raise InvalidArgument(
             f"target is {target.name}, the queue that the messages are already in", "name another queue"
         )
     parts = oldest_ready(state, queue, command.limit)
     make_room_for(state, target, parts, may_drop=True)
-    first, count = target.next, sum([stop - start for _, start, stop in parts])
+    first = target.next
+    count = sum([stop - start for _, start, stop in parts])
     for _, start, stop in parts:
         hand_over(state, queue, target, start, stop)
     if parts:
@@ -128,7 +130,8 @@ def _record_retry(
         return
     job = headers[ORIGIN_OFFSET] + first - letters.first
     for outcome in queue.outcomes.between(job):
-        start, stop = max(job, outcome.first), min(job + end - first, outcome.first + outcome.count)
+        start = max(job, outcome.first)
+        stop = min(job + end - first, outcome.first + outcome.count)
         if start >= stop:
             return
         # The dead letters may come from a deleted queue with the same name, in which case they belong to other jobs.

@@ -12,7 +12,8 @@ from ..state.state import State
 
 def note_pool(state: State, entry: Entry, command: cmd.NotePool) -> Body:
     """Record that a pool has started, has another number of ranks, or has returned after it was lost."""
-    session, now_ms = state.sessions.get(command.session), state.clock.at(state.stamp_ms)
+    session = state.sessions.get(command.session)
+    now_ms = state.clock.at(state.stamp_ms)
     if session is not None:
         earlier = state.pools.end(session.id, now_ms, RESIZED)
         period = Period(session.id, session.client[:OWNER_MAX], *command[1:-1], now_ms, defaults=command.defaults)

@@ -98,7 +98,10 @@ def add(
 
     `may_exceed` is passed to `make_room`. Raises QueueFull without changing anything.
     """
-    options, count, size, asked = queue.options, batch.count, batch.size, batch.properties
+    options = queue.options
+    count = batch.count
+    size = batch.size
+    asked = batch.properties
     is_limited = options.max_messages is not None or options.max_bytes is not None
     if is_limited:
         make_room(state, queue, count, size, may_exceed)
@@ -112,7 +115,8 @@ def add(
     if asked is not None and SAVED_VALUES in asked:
         headers = take_over(state, queue, asked, state.user_in(entry.session)) or headers
     keys = batch.keys if options.ordered_by else None
-    first, (index, start, total) = queue.next, bodies
+    first = queue.next
+    (index, start, total) = bodies
     extent = Extent(first, count, index, start, total, size, entry.stamp_ms, batch.plain, headers, kept, keys)
     state.append(queue, extent, submitter or state.submitter_of(entry.session), batch.kinds)
     if is_limited and state.counts_sizes(queue):
@@ -188,7 +192,8 @@ def place(state: State, queue: Queue, new: Span, asked: dict[str, Any], expires_
     This applies to messages that have a priority, a delay, a TTL or parent jobs, or were delivered before.
     """
     first, end, attempt, failures = new
-    priority, after = asked.get("priority", 0), asked.get("after")
+    priority = asked.get("priority", 0)
+    after = asked.get("after")
     dues = _due_times(asked, state, end - first)
     if not (priority or after or expires_ms or attempt or any(dues)):
         return

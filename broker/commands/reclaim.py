@@ -24,7 +24,8 @@ from .delivery import RANGE_WORK
 
 def reclaim(state: State, entry: Entry, command: cmd.Reclaim) -> Body:
     """Restore a lease unless it still exists, and return the ranges of jobs that the session holds under it."""
-    queue, lease = job_queue(state, command.queue), state.leases.get(command.lease)
+    queue = job_queue(state, command.queue)
+    lease = state.leases.get(command.lease)
     if command.lease < entry.index and state.lease_end_ms(command.lease) is None:
         lease = _restore(state, entry, queue, command)
     spans = lease.spans if lease is not None and (lease.session, lease.queue_id) == (entry.session, queue.id) else []
@@ -33,7 +34,9 @@ def reclaim(state: State, entry: Entry, command: cmd.Reclaim) -> Body:
 
 
 def _restore(state: State, entry: Entry, queue: Queue, command: cmd.Reclaim) -> Lease | None:
-    group, session, taken = queue.groups[""], state.sessions[entry.session], []
+    group = queue.groups[""]
+    session = state.sessions[entry.session]
+    taken = []
     # A pull that was under way when the lease ended may have brought the consumer its own jobs again.
     newer = {
         offset: (lease, span)
@@ -80,10 +83,12 @@ def _take(
     state: State, queue: Queue, offsets: range, attempt: int, lease_id: int, newer: dict[int, tuple[Lease, Span]]
 ) -> Iterator[Span]:
     """Take the jobs that have waited since this attempt, or whose next attempt is in one of the `newer` leases."""
-    pending, offset = queue.groups[""].pending, offsets.start
+    pending = queue.groups[""].pending
+    offset = offsets.start
     while offset < offsets.stop:
         state.work += RANGE_WORK
-        item, (lease, span) = pending.at(offset), newer.get(offset, (None, None))
+        item = pending.at(offset)
+        (lease, span) = newer.get(offset, (None, None))
         end = min(offsets.stop, item.end if item else span.end if span else offset + 1)
         # A job that is younger than the lease belongs to a new queue with the same name.
         if (item or span) and queue.extents.at(offset).entry_index < lease_id:

@@ -52,7 +52,8 @@ def letters_of(state: State, queue: Queue, command: cmd.Retry | cmd.RetryDead) -
     """Return the dead letters that a command resubmits. Raises NotFound or InvalidArgument."""
     if isinstance(command, cmd.RetryDead):
         return _first_letters(state, queue, command.limit)
-    first, end = command.offset, command.offset + command.count
+    first = command.offset
+    end = command.offset + command.count
     if command.count == 1:
         return [letter_of(state, queue, first)]
     if not 0 <= first < end <= queue.next:
@@ -212,7 +213,8 @@ def _letters_of_group(state: State, topic: Queue, group: str, limit: int) -> Ite
             continue
         origin = _origin(extent, first)
         trimmed = max(0, topic.trimmed - origin)
-        first, origin = first + trimmed, origin + trimmed
+        first = first + trimmed
+        origin = origin + trimmed
         end = min(end, first + limit)
         if first >= end or not _is_same(topic, origin, extent, first):
             continue

@@ -22,7 +22,8 @@ def replace(state: State, entry: Entry, command: cmd.Replace) -> Body:
     If the job with that id is already leased, it is not cancelled, and the new job waits for it to finish.
     """
     job = cmd.AppendMessages(*command.append)
-    queue, asked = job_queue(state, job.queue), dict(job.properties or {})
+    queue = job_queue(state, job.queue)
+    asked = dict(job.properties or {})
     (id,), user = asked["ids"], state.user_in(entry.session)
     holder = _unfinished_holder(queue, id)
     if holder is not None and user_of(queue.submitters.run_at(holder)[0].submitter) != user:

@@ -23,7 +23,8 @@ from .redrive import DeadLetters, letter_of, remove_letters
 
 
 def rerun(state: State, entry: Entry, command: cmd.Rerun) -> Body:
-    batch, first = cmd.AppendMessages(*command.append), command.offset
+    batch = cmd.AppendMessages(*command.append)
+    first = command.offset
     queue = job_queue(state, batch.queue)
     letter = check_rerun(state, queue, first, batch.count)
     if letter is not None and letter.queue is queue:
@@ -51,14 +52,16 @@ def rerun(state: State, entry: Entry, command: cmd.Rerun) -> Body:
 
 def check_rerun(state: State, queue: Queue, first: int, count: int) -> DeadLetters | None:
     """Raise InvalidArgument or NotFound unless these jobs can run again. For one dead job, return its dead letter."""
-    info, job = Jobs(state, queue, state.stamp_ms).describe(first), f"job {queue.name}/{first}"
+    info = Jobs(state, queue, state.stamp_ms).describe(first)
+    job = f"job {queue.name}/{first}"
     if count == 1 and info["status"] in (JobStatus.DEAD, JobStatus.UNKNOWN):
         return letter_of(state, queue, first)
     if "retried_as" in info:
         raise NotFound(f"{job} was retried already", f"it is {info['retried_as']} now")
     if info["status"] in UNFINISHED:
         raise InvalidArgument(f"{job} is {info['status']}", "wait until it has finished, or cancel it")
-    outcomes, records = queue.outcomes.between(first, first + count), queue.job_records.along(first, first + count)
+    outcomes = queue.outcomes.between(first, first + count)
+    records = queue.job_records.along(first, first + count)
     kept = sum([it.count for it in outcomes if it.status in (JobStatus.DONE, JobStatus.CANCELLED)])
     if kept < count or any(record is not None and record.again is not None for _, _, record in records):
         raise NotFound(f"{job} cannot run again, because its arguments are no longer kept", "submit it again")

@@ -54,7 +54,8 @@ class _Translator:
     """Translates the timestamps and user names of imported data into this broker's log times and user ids."""
 
     def __init__(self, state: State) -> None:
-        self._clock, self._now_ms = state.clock, state.stamp_ms
+        self._clock = state.clock
+        self._now_ms = state.stamp_ms
         self.users: Mapping[str | None, int] = {user.name: id for id, user in state.access.users.items()}
         state.work += len(self.users) >> 3
 
@@ -69,7 +70,8 @@ class _Translator:
 
 def restore(state: State, entry: Entry, command: cmd.Restore) -> Body:
     """Import one part of a queue or topic. The reply contains the offset at which the next part must start."""
-    queue, past = state.queue(command.queue), _Translator(state)
+    queue = state.queue(command.queue)
+    past = _Translator(state)
     messages = [cmd.StoredMessages(*fields) for fields in command.messages]
     ended = [cmd.EndedJobs(*fields) for fields in command.ended]
     groups = [cmd.StoredGroup(*fields) for fields in command.groups]
@@ -83,7 +85,8 @@ def restore(state: State, entry: Entry, command: cmd.Restore) -> Body:
     runs, attempts, kept, acked, *incarnation = command.details or ((),) * 4
     if not command.first:  # The imported jobs and replies refer to the exported queue.
         queue.incarnation = incarnation[0] if incarnation else ""
-    kept, attempts = dict(kept), {first: rest for first, *rest in attempts}
+    kept = dict(kept)
+    attempts = {first: rest for first, *rest in attempts}
     for part, start in placed:
         _skip_to(state, queue, part.first)
         if isinstance(part, cmd.StoredMessages):
@@ -120,7 +123,8 @@ def restore_answers(state: State, entry: Entry, command: cmd.RestoreAnswers) -> 
 
     Replies for unknown users, and for keys that are already in use, are skipped.
     """
-    past, count = _Translator(state), 0
+    past = _Translator(state)
+    count = 0
     for (user, once, until_ms), value in zip(command.answers, unpack_payload(entry.payload)[0], strict=True):
         user_id = past.users.get(user) if user is not None else 0
         if user_id is not None:
@@ -226,13 +230,17 @@ def _add_messages(
     more: dict[str, Any],
 ) -> None:  # fmt: skip
     """Add messages. `more` has properties that they only keep, such as parents that they no longer wait for."""
-    first, end, asked = part.first, part.first + part.count, part.properties or {}
-    kept, expires_ms = more | publish.kept_properties(asked, state), past.expires_ms(part.expires_ms)
+    first = part.first
+    end = part.first + part.count
+    asked = part.properties or {}
+    kept = more | publish.kept_properties(asked, state)
+    expires_ms = past.expires_ms(part.expires_ms)
     if state.protocol >= LONG_LIFE_PROTOCOL:
         kept |= more  # A waiting job may also have parents in a deleted queue.
     if expires_ms != NEVER:
         kept["expires_ms"] = expires_ms
-    stamp_ms, headers = past.stamp_ms(part.at_ms), part.headers or None
+    stamp_ms = past.stamp_ms(part.at_ms)
+    headers = part.headers or None
     extent = Extent(first, part.count, *bodies, part.size, stamp_ms, plain, headers, kept or None, part.keys)
     if ORIGIN_GROUP in part.headers and (of_topic := _in_topic(state, part)) is not None:
         extent = extent._replace(**of_topic)
@@ -249,7 +257,8 @@ def _in_topic(state: State, part: cmd.StoredMessages) -> dict[str, Any] | None:
     Returns None if the topic no longer has the message. `group_retry` uses this location to match the dead letter to
     the message.
     """
-    topic, offset = state.queues.get(part.headers[ORIGIN_QUEUE]), part.headers[ORIGIN_OFFSET]
+    topic = state.queues.get(part.headers[ORIGIN_QUEUE])
+    offset = part.headers[ORIGIN_OFFSET]
     if topic is None or topic.kind == QUEUE or part.count > 1 or not topic.trimmed <= offset < topic.next:
         return None
     own = topic.extents.at(offset)
@@ -275,7 +284,8 @@ def _add_outcome(
     kept: dict[str, Any] | None,
 ) -> None:
     """Add finished jobs. With the properties `kept`, the body is the message of a cancelled job."""
-    submitter, kind = submitter_of(part.submitter, past.users.get(part.user, 0)), JobKind(part.task).text
+    submitter = submitter_of(part.submitter, past.users.get(part.user, 0))
+    kind = JobKind(part.task).text
     if (submitter, kind) != queue.submitters.latest:
         queue.submitters.begin_run(part.first, submitter, kind)
     if part.status is not None:
@@ -314,7 +324,8 @@ def _add_record(
 def _add_group(topic: Queue, stored: cmd.StoredGroup, past: _Translator) -> None:
     group = topic.new_group(stored.name, stored.next)
     group.user = past.users.get(stored.user, 0)
-    at, done = stored.next, [(first, count, 0, 0, DONE) for first, count in stored.done]
+    at = stored.next
+    done = [(first, count, 0, 0, DONE) for first, count in stored.done]
     for first, count, attempt, failures, due_ms in sorted([*done, *stored.tried]):
         # The group's cursor is about to move past these undelivered messages, so make them pending or they would be
         # skipped.

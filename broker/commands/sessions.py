@@ -71,7 +71,8 @@ def _end(state: State, session: Session, expired: bool) -> None:
 
 def _release_all(state: State, leases: list[Lease]) -> None:
     for lease in leases:
-        queue, taken = state.queues.of(lease), lease.spans
+        queue = state.queues.of(lease)
+        taken = lease.spans
         state.work += RANGE_WORK * len(taken)
         state.end_lease(lease)
         requeue(state, queue, lease.group, taken)
@@ -128,7 +129,9 @@ def fail_leases(state: State, session: Session | None, leases: list[Lease], caus
     several = set() if session is None else _groups_with_several(state, session, leases)
     guilty = [lease.group not in several and _is_guilty(state, session, lease) for lease in leases]
     for lease, is_guilty in zip(leases, guilty, strict=True):
-        queue, group, taken = state.queues.of(lease), lease.group, lease.spans
+        queue = state.queues.of(lease)
+        group = lease.group
+        taken = lease.spans
         holder = holder_of(state, lease)
         state.end_lease(lease)
         if is_guilty:

@@ -160,7 +160,8 @@ class StateMachine:
 
     def apply(self, entry: Entry) -> Answer:
         """Apply the next entry and return its reply. A refused command changes only the session's sequence number."""
-        state, sequence = self.state, entry.sequence
+        state = self.state
+        sequence = entry.sequence
         assert entry.index == state.applied + 1, (entry.index, state.applied)
         state.applied = entry.index
         # The state's timestamp must never decrease, and the first entry of a Raft term has no timestamp.

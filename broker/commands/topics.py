@@ -53,7 +53,8 @@ def start_offset(topic: Queue, start: str, at: int) -> int:
 def first_since(topic: Queue, at_ms: int) -> int:
     """Return the offset of the first message published at or after log time `at_ms`, or else `topic.next`."""
     # Binary search works because messages with higher offsets never have earlier timestamps.
-    low, high = topic.trimmed, topic.next
+    low = topic.trimmed
+    high = topic.next
     while low < high:
         extent = topic.extents.at((low + high) // 2)
         if extent.stamp_ms < at_ms:
@@ -99,7 +100,8 @@ def seek_group(state: State, entry: Entry, command: cmd.SeekGroup) -> Body:
     topic.remove_group(before.name)
     group = topic.new_group(before.name, first)
     # Keep the counts of done and dead messages, which cover the group's whole lifetime.
-    group.done, group.dead = before.done, before.dead
+    group.done = before.done
+    group.dead = before.dead
     group.user = before.user
     state.wake_group(topic.name, command.group)
     state.touched_queues.add(topic.id)
@@ -108,9 +110,10 @@ def seek_group(state: State, entry: Entry, command: cmd.SeekGroup) -> Body:
 
 
 def _end_leases(state: State, topic: Queue, group: Group) -> None:
-    for lease in state.leases_of(topic) if group.leased else ():
-        if lease.group is group:
-            state.end_lease(lease)
+    if group.leased:
+        for lease in state.leases_of(topic):
+            if lease.group is group:
+                state.end_lease(lease)
 
 
 # -- retention ---------------------------------------------------------------------------------------------------------
@@ -153,7 +156,8 @@ def past_retention(topic: Queue, now_ms: int) -> PastRetention:
 
 def trim(state: State, entry: Entry, command: cmd.TrimTopic) -> Body:
     """Delete the oldest messages of a topic, even if some groups have not read them."""
-    topic, before = topic_of(state, command.topic), command.before
+    topic = topic_of(state, command.topic)
+    before = command.before
     if before > topic.next:
         raise InvalidArgument(
             f"before is {before}, and the next message of topic {topic.name} will be {topic.next}",

@@ -147,7 +147,8 @@ def _sum(change: cmd.Add, before: Row | None) -> int:
     number = 0 if before is None else _integer(before.value)
     if number is None:
         raise InvalidArgument(f"the row {name} is no integer", "add works only on rows that hold an integer")
-    total, version = number + change.amount, 0 if before is None else before.version
+    total = number + change.amount
+    version = 0 if before is None else before.version
     if change.low is not None and total < change.low:
         bound = f"below {change.low}"
     elif change.high is not None and total > change.high:
@@ -193,7 +194,8 @@ def _check_queues(state: State, entry: Entry, command: cmd.Transact) -> None:
     ids: set[tuple[str, str]] = set()
     for batch in command.sends:
         batch = cmd.AppendMessages(*batch)
-        queue, asked = state.queue(batch.queue), batch.properties
+        queue = state.queue(batch.queue)
+        asked = batch.properties
         wanted.add(queue.name, batch.count, batch.size)
         if asked is not None:
             check(state, queue, asked)

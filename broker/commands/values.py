@@ -15,7 +15,8 @@ QUEUES_MAX = 100  # The most queues in whose code tables one value appears.
 
 def put(state: State, entry: Entry, command: cmd.PutValue) -> Body:
     """Claim a value, and add the part in the payload if there is one. The reply says how many bytes are stored."""
-    id, before = command.id, state.values.get(command.id)
+    id = command.id
+    before = state.values.get(command.id)
     value = before or Value(command.size)
     if value.size != command.size:
         raise InvalidArgument(f"the value {id} has {value.size} bytes, and not {command.size}", "give it another id")

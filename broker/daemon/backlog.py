@@ -62,8 +62,10 @@ class Arrival:
 
         The size of the unread requests is estimated from the requests that the loop has read since the last check.
         """
-        seen, self.seen = self.seen, (self.read_bytes, self.read_count)
-        size, count = self.seen[0] - seen[0], self.seen[1] - seen[1]
+        seen = self.seen
+        self.seen = (self.read_bytes, self.read_count)
+        size = self.seen[0] - seen[0]
+        count = self.seen[1] - seen[1]
         if count:
             self.weight = 1 + REQUEST_BYTES * count / max(size, 1)
         return self.held_bytes + self.weight * max(0, self.socket.received_bytes() - self.read_bytes)
@@ -106,7 +108,8 @@ class Backlog:
         if now_s >= self.all_s:
             self.all_s = now_s + max(ALL_MS, len(self._arrivals)) / 1000
             if (used_s := time.process_time()) - self._used_s >= BUSY_S:
-                self._used_s, changed = used_s, [*self._arrivals]
+                self._used_s = used_s
+                changed = [*self._arrivals]
         # A check takes about 15 us per connection, so it runs less often when there are many connections.
         self.look_s = now_s + max(BACKLOG_MS, len(changed)) / 1000 if changed else now_s
         self._bytes |= {at: self._arrivals[at].backlog_bytes() for at in changed if at in self._arrivals}

@@ -26,7 +26,8 @@ from ..storage.disk_reserve import is_full
 def explaining_bus_errors(folder: Path) -> Iterator[None]:
     """Within the block, exit with code 1 and an explanation if SIGBUS arrives while the disk of `folder` is full."""
     install = ctypes.CDLL(None).signal
-    install.argtypes, install.restype = (ctypes.c_int, ctypes.c_void_p), ctypes.c_void_p
+    install.argtypes = (ctypes.c_int, ctypes.c_void_p)
+    install.restype = ctypes.c_void_p
 
     def handle(number: int) -> None:
         install(number, None)  # Restore the default action, which ends the process.

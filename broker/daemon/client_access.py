@@ -27,7 +27,9 @@ from ..storage.data_folder import StartError
 from ..storage.late_files import LateFiles
 from .client_socket import ClientSocket
 
-ADMIN, ADMIN_ID = "admin", 1  # The name and id of the first user.
+# The name and id of the first user.
+ADMIN = "admin"
+ADMIN_ID = 1
 PASSWORD_VARIABLE = "PENSTOCK_ADMIN_PASSWORD_FILE"
 PASSWORD_BYTES = 15  # This many random bytes give a password of 20 characters.
 logger = logging.getLogger("penstock.clients")
@@ -59,7 +61,9 @@ class ClientAccess:
 
     def look(self) -> None:
         """Update the accepted client keys and the `address` file, and propose the initial admin user if needed."""
-        node, raft, state = self._node, self._node.raft, self._node.context.state
+        node = self._node
+        raft = self._node.raft
+        state = self._node.context.state
         if not self._knows_all:
             # A replica may still lack the newest user keys and refuse a client. That is harmless, because clients try
             # all nodes and the primary has the keys.
@@ -67,7 +71,8 @@ class ClientAccess:
         is_wanted = not state.access.realm and self._first is not None and raft.has_committed
         # Write the password file before proposing the user, so that a crash cannot lose the password.
         if is_wanted and node.first_user is None and self._has_password_file():
-            node.first_user, self._is_tried = self._first, True
+            node.first_user = self._first
+            self._is_tried = True
         seen = state.access, self._knows_all, raft.member_history[-1]
         if seen == self._seen:
             return
@@ -76,7 +81,8 @@ class ClientAccess:
         if state.access.realm:
             self._follow(state.access)
             self._files.write(ADDRESS_FILE, f"{Address(state.access.realm, nodes, raft.member_history[-1][0])}\n")
-        former, node_keys = {*node.around.node_keys}, {raw(key) for key in (self._own, *nodes.values()) if key}
+        former = {*node.around.node_keys}
+        node_keys = {raw(key) for key in (self._own, *nodes.values()) if key}
         node.around.node_keys.clear()
         # Update the set in place, because other objects hold a reference to it.
         node.around.node_keys.update(node_keys)
@@ -93,14 +99,18 @@ class ClientAccess:
     def _follow(self, access: AccessTable) -> None:
         """Handle a change of users: delete the initial password file once its password is no longer valid."""
         passwords = {public for public, key in access.keys.items() if (key.kind, key.user) == (PASSWORD, ADMIN_ID)}
-        first, self._first = self._first, None
+        first = self._first
+        self._first = None
         # Another node may have created the initial admin user first, with a different password.
-        was_tried, self._node.first_user = self._is_tried, None
+        was_tried = self._is_tried
+        self._node.first_user = None
         if self._passwords - passwords or (was_tried and first is not None and access.realm != first.realm):
             self._files.remove(LOGIN_FILE)
         elif was_tried and self._password:
             logger.info("the first user is %s, with the password in %s", ADMIN, self._files.folder / LOGIN_FILE)
-        self._passwords, self._password, self._is_tried = passwords, "", False
+        self._passwords = passwords
+        self._password = ""
+        self._is_tried = False
 
 
 def _first_user() -> tuple[cmd.Secure, str]:

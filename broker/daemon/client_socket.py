@@ -39,7 +39,8 @@ from .flow_control import LOOK_MS, Connection, FlowControl
 RECEIVED_MAX = 0
 HANDSHAKE_MS = 10_000
 # Use plain integers, because pyzmq's enums cost 2 us per frame in the broker's busiest loop.
-NOBLOCK, NOBLOCK_SNDMORE = int(zmq.NOBLOCK), int(zmq.NOBLOCK | zmq.SNDMORE)
+NOBLOCK = int(zmq.NOBLOCK)
+NOBLOCK_SNDMORE = int(zmq.NOBLOCK | zmq.SNDMORE)
 POLLIN = int(zmq.POLLIN)
 HEARTBEAT_MS = 10_000
 COPY_MAX = 4 << 20  # A larger reply is not copied, because that would delay the heartbeats to the replicas.
@@ -147,7 +148,8 @@ class ClientSocket:
 
         Raises StartError if another process has taken one of the endpoints in the meantime.
         """
-        until_s, unbound = time.monotonic() + UNBIND_S, self.gate.unbound + len(self.endpoints)
+        until_s = time.monotonic() + UNBIND_S
+        unbound = self.gate.unbound + len(self.endpoints)
         for endpoint in self.endpoints:
             self._socket.unbind(endpoint)
         while self.gate.unbound < unbound and time.monotonic() < until_s:
@@ -179,8 +181,10 @@ class ClientSocket:
 
     def change_limits(self, limits: Limits) -> None:
         """Apply new limits to both new and existing connections."""
-        self.gate.hello_timeout_s, self.gate.backlog_bytes = limits.hello_timeout_ms / 1000, limits.backlog_bytes
-        self.flow.unread_bytes, self.flow.unread_timeout_s = limits.unread_bytes, limits.unread_timeout_ms / 1000
+        self.gate.hello_timeout_s = limits.hello_timeout_ms / 1000
+        self.gate.backlog_bytes = limits.backlog_bytes
+        self.flow.unread_bytes = limits.unread_bytes
+        self.flow.unread_timeout_s = limits.unread_timeout_ms / 1000
         self.flow.request_rate = limits.user_request_rate
         self.gate.user_connections = limits.user_connections
         self.gate.user_connection_rate = limits.user_connection_rate
@@ -232,9 +236,11 @@ class ClientSocket:
         """
         received: list[Message] = []
         flow = self.flow
-        receive, connections = self._socket.recv, self._connections
+        receive = self._socket.recv
+        connections = self._connections
         self.signalled = False
-        size, new_max = 0, messages_max
+        size = 0
+        new_max = messages_max
         if flow.held:
             flow.release()
         if flow.lines and messages_max:
@@ -255,7 +261,9 @@ class ClientSocket:
                 break
             number = first.get(NUMBER)
             connection = connections[number] if number in connections else self._register_connection(first)
-            frame, frames, read_bytes = first, [], 0
+            frame = first
+            frames = []
+            read_bytes = 0
             while frame.more:
                 # `Frame.more` is faster than asking the socket whether more frames follow.
                 frame = receive(NOBLOCK, copy=False)
@@ -304,7 +312,8 @@ class ClientSocket:
 
     def _register_connection(self, first: zmq.Frame) -> Connection:
         """Register a new connection, given the first frame of its first message."""
-        number, route = str(first.get(NUMBER)), first.bytes
+        number = str(first.get(NUMBER))
+        route = first.bytes
         name = number.encode()
         arrival = self.gate.arrival(int(first.get(zmq.SRCFD)), int(number), name)
         connection = self._connections[number] = self._names[name] = Connection(name, route, arrival)
@@ -313,7 +322,8 @@ class ClientSocket:
         if route[:1] == b"\0" and not self._is_given(route):
             # This client chose a routing id that libzmq may later assign itself, which would abort the process. Ignore
             # the client, exactly as if the id were in use, so that it cannot probe which ids are in use.
-            connection.is_held, connection.is_served = True, False
+            connection.is_held = True
+            connection.is_served = False
         self.keys[name] = key = bytes.fromhex(str(first.get(KEY_NAME)))
         connection.seal_bytes = SEAL_BYTES if key not in (NO_KEY, READERS) else 0
         connection.load = load = self.gate.load_of(key)
@@ -330,12 +340,14 @@ class ClientSocket:
     def send(self, messages: Sequence[Message]) -> list[bytes]:
         """Send replies, and return the names of the connections that turned out to be closed."""
         lost: list[bytes] = []
-        send, names = self._send, self._names
+        send = self._send
+        names = self._names
         for name, frames in messages:
             if name not in names:
                 self._counters.dropped_replies += 1
                 continue  # The connection was closed some time ago.
-            connection, size = names[name], sum(map(len, frames))
+            connection = names[name]
+            size = sum(map(len, frames))
             try:
                 if size >= LARGE_BYTES and name in self.listeners:
                     self._announce(connection, frames, size)
@@ -371,7 +383,8 @@ class ClientSocket:
     def take_ended(self) -> list[bytes]:
         """Forget closed connections whose last messages have been received, and return their names."""
         names: list[bytes] = []
-        ended, before_s = self.gate.ended, time.monotonic() - LAST_MESSAGES_S
+        ended = self.gate.ended
+        before_s = time.monotonic() - LAST_MESSAGES_S
         while ended and self._drained and ended[0][0] < before_s:
             _, name = ended.popleft()
             connection = self._names.pop(name, None)

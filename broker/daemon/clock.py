@@ -42,10 +42,13 @@ class Clock:
     def check(self, now_ms: int) -> None:
         """Update `wall_ahead_ms` and `slept_ms` from the system clocks."""
         self.check_ms = now_ms + CHECK_MS
-        before_ns, self._asleep_ns = self._asleep_ns, _asleep_ns()
+        before_ns = self._asleep_ns
+        self._asleep_ns = _asleep_ns()
         slept_ms = (self._asleep_ns - before_ns) // 1_000_000
         self.slept_ms = slept_ms if slept_ms >= SLEEP_MS else 0
-        before_ns, wall_ns, after_ns = _elapsed_ns(), time.time_ns(), _elapsed_ns()
+        before_ns = _elapsed_ns()
+        wall_ns = time.time_ns()
+        after_ns = _elapsed_ns()
         if after_ns - before_ns < READ_NS:
             self.wall_ahead_ms = wall_ns // 1_000_000 - after_ns // 1_000_000 - self._start_ms
 

@@ -51,7 +51,8 @@ ZAP_ENDPOINT = "inproc://zeromq.zap.01"  # This address is fixed by RFC 27. Each
 # Without a ZAP domain, libzmq would not ask `ConnectionGate` about new clients, and a client could choose its own
 # connection number.
 ZAP_DOMAIN = b"clients"
-ACCEPTED, DISCONNECTED = int(zmq.EVENT_ACCEPTED), int(zmq.EVENT_DISCONNECTED)
+ACCEPTED = int(zmq.EVENT_ACCEPTED)
+DISCONNECTED = int(zmq.EVENT_DISCONNECTED)
 UNBOUND = int(zmq.EVENT_CLOSED)  # The event for a listening endpoint that has been closed.
 NOBLOCK = int(zmq.NOBLOCK)
 UNGREETED_MAX = 1_000  # The most connections that have not sent a hello. Beyond this, the oldest is closed.
@@ -224,7 +225,8 @@ class ConnectionGate:
 
     def _wait(self, poller: zmq.Poller) -> dict[object, int]:
         """Block until there is something to do, and return the sources that are readable."""
-        now_s, backlog = time.monotonic(), self._backlog
+        now_s = time.monotonic()
+        backlog = self._backlog
         is_resting = now_s < backlog.look_s
         poller.register(backlog.fileno(), 0 if is_resting else zmq.POLLIN)
         # This short timeout also serves delayed authentication requests, whose connections have not sent a hello yet.
@@ -276,7 +278,8 @@ class ConnectionGate:
         """
         # Read `knows_all_keys` before looking at the keys, because the broker's loop may replace both at any moment.
         may_refuse = self.knows_all_keys
-        is_accepted, caller = self._is_accepted(key), self.caller_of(key)
+        is_accepted = self._is_accepted(key)
+        caller = self.caller_of(key)
         if not is_accepted and not may_refuse:
             self._undecided.append(question)
             return False
@@ -311,7 +314,8 @@ class ConnectionGate:
 
     def _refusal_reason(self, caller: Caller) -> str:
         """Return the reason why this user may not open another connection, or count the connection and return ""."""
-        load, now_s = self.loads.setdefault(caller.user, UserLoad()), time.monotonic()
+        load = self.loads.setdefault(caller.user, UserLoad())
+        now_s = time.monotonic()
         if not caller.is_admin and len(self._arrivals) > self._files - RESERVED:
             return "the process may not open more files: raise its limit (ulimit -n)"
         if load.connections(now_s - self.hello_timeout_s) >= self.user_connections:

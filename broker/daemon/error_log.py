@@ -32,7 +32,8 @@ class ErrorLog:
                 self._log(unexpected, self._more.pop(unexpected.id, 0))
             else:
                 self._more[unexpected.id] = self._more.get(unexpected.id, 0) + 1
-        state, failed = node.context.state, node.context.applier.failed
+        state = node.context.state
+        failed = node.context.applier.failed
         if failed is not None and failed.index != self._failed:
             self._failed = failed.index
             logger.error(

@@ -126,7 +126,8 @@ class FlowControl:
 
         Counting in bulk here keeps the rate limit out of the per-request path.
         """
-        now_s, rate = time.monotonic(), self.request_rate
+        now_s = time.monotonic()
+        rate = self.request_rate
         of_users = [(connection, connection.load) for connection in connections if connection.load is not None]
         for connection, load in of_users:
             count = connection.arrival.read_count - connection.counted
@@ -134,14 +135,15 @@ class FlowControl:
                 connection.counted += count
                 load.requests.count(rate, now_s, count)
         too_fast = {load for _, load in of_users if not load.requests.allowance(rate, now_s)}
-        for connection, load in of_users if too_fast else ():
-            if load in too_fast and not connection.is_slowed:
-                connection.is_slowed = True
-                self._hold_back(connection)
-                self._gate.log(
-                    f"slowed the connection of {connection.arrival.socket.address}",
-                    f"its user sends more than {rate} requests in a second",
-                )
+        if too_fast:
+            for connection, load in of_users:
+                if load in too_fast and not connection.is_slowed:
+                    connection.is_slowed = True
+                    self._hold_back(connection)
+                    self._gate.log(
+                        f"slowed the connection of {connection.arrival.socket.address}",
+                        f"its user sends more than {rate} requests in a second",
+                    )
 
     def hold(self, connection: Connection, frames: Frames) -> None:
         """Queue a request from a connection that is paused or rate-limited, or that already has requests waiting."""
@@ -255,7 +257,8 @@ class FlowControl:
         self.paused.discard(connection.name)
 
     def _drop(self, connection: Connection) -> None:
-        connection.held, connection.arrival.held_bytes = [], 0
+        connection.held = []
+        connection.arrival.held_bytes = 0
         connection.line.clear()
         self.lines.pop(connection.name, None)
 

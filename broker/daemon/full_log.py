@@ -23,7 +23,8 @@ class FullLog:
         """
         if now_ms < self._due_ms:
             return
-        self._due_ms, passed_over = now_ms + AGAIN_MS, context.cluster_room.passed_over
+        self._due_ms = now_ms + AGAIN_MS
+        passed_over = context.cluster_room.passed_over
         if passed_over:
             logger.warning(
                 "storage full: node %s has no room for new messages, and the others go on without it: free some of its "

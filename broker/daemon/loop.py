@@ -93,7 +93,8 @@ class Daemon:
         self.settings = settings = Settings(config, source)
         self.clock = Clock()
         self._started_s = time.monotonic()
-        counters, storage = Counters(), config.storage
+        counters = Counters()
+        storage = config.storage
         self.store = Store(
             Path(config.node.data), storage.map_size_bytes, storage.durability, settings.turn_bytes_max, counters
         )
@@ -147,7 +148,10 @@ class Daemon:
 
     def run(self) -> None:
         """Run the main loop until a signal stops the broker."""
-        node, store, client_socket, clock = self.node, self.store, self.client_socket, self.clock
+        node = self.node
+        store = self.store
+        client_socket = self.client_socket
+        clock = self.clock
         node.declared = self.settings.declared
         self._write_and_send(node.begin(clock.now_ms()))
         if node.first_user is not None:
@@ -199,13 +203,16 @@ class Daemon:
 
         Return the connections that turned out to be closed.
         """
-        node, peer_io = self.node, self.peer_io
+        node = self.node
+        peer_io = self.peer_io
         if peer_io is not None:
             peer_io.publish(turn)
-        lost, replies = [], turn.replies
+        lost = []
+        replies = turn.replies
         if replies and turn.may_reply_first:
             self._admit_clients(turn)
-            lost, replies = self.client_socket.send(replies), []
+            lost = self.client_socket.send(replies)
+            replies = []
         if self.store.commit(turn.writes, turn.may_flush_later):
             replies = replies + node.writes_durable()
         else:
@@ -296,7 +303,8 @@ class Daemon:
             self._reload()
 
     def _log_started(self) -> None:
-        config, node = self.settings.config, self.node
+        config = self.settings.config
+        node = self.node
         node.around.about["recovery_ms"] = recovery_ms = round((time.monotonic() - self._started_s) * 1000)
         endpoints = "".join(f"{endpoint}\n" for endpoint in self.client_socket.endpoints)
         is_announced = self._files.write("endpoint", endpoints)

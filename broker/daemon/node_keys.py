@@ -44,7 +44,8 @@ def keys_for_clients(config: Config, source: str | None, state: State) -> KeyPai
     """
     if not config.has_users and not state.access.realm:
         return None
-    path, earlier = key_path(config, source), Path(config.node.data, BACKUP_ADDRESS)
+    path = key_path(config, source)
+    earlier = Path(config.node.data, BACKUP_ADDRESS)
     is_new = not path.exists()
     # The key of a cluster node is checked when it opens its sockets to the other nodes.
     keys = (make_keys if is_new and not config.cluster.peers else read_keys)(path)

@@ -119,7 +119,8 @@ class PeerIo:
         for message in self.transport.receive(now_ms):
             if isinstance(message, MemberList):
                 if message.index > self._reported_index and message.sender in self.transport.addresses:
-                    self._reported_members, self._reported_index = unpack_members(message), message.index
+                    self._reported_members = unpack_members(message)
+                    self._reported_index = message.index
             elif isinstance(message, (SnapshotChunk, SnapshotChunkAck, RequestEntry, EntryCopy, ThinnedCopy)):
                 if not self.node.raft.is_known(message.sender):
                     continue  # An unknown node may neither read nor replace any part of the log.
@@ -158,14 +159,16 @@ class PeerIo:
 
     def _check_disk_space(self, now_ms: int) -> None:
         """Report this node's free disk space to the other nodes, and pass their reports to the `Node`."""
-        self._room_ms, self._new_bytes = now_ms + ROOM_MS, 0
+        self._room_ms = now_ms + ROOM_MS
+        self._new_bytes = 0
         room_bytes = self._store.room_bytes(self.transport.received_bytes)
         self.disks.own = self.disks.own._replace(room_bytes=room_bytes)
         connected = self.node.around.connected
         self.node.note_rooms(
             room_bytes, {node: it.room_bytes for node, it in self.disks.reports.items() if node in connected}
         )
-        raft, received_bytes = self.node.raft, self.transport.received_bytes
+        raft = self.node.raft
+        received_bytes = self.transport.received_bytes
         if raft.has_room:
             self._missing_bytes = 0
         # The log data that did not fit will be sent again, so the disk counts as full until at least that much is free.
@@ -202,7 +205,8 @@ class PeerIo:
             self._send_members([node for node, _ in greetings])
 
     def _send_members(self, nodes: Iterable[int]) -> None:
-        raft, addresses = self.node.raft, self.node.context.state.addresses | self.node.raft.addresses
+        raft = self.node.raft
+        addresses = self.node.context.state.addresses | self.node.raft.addresses
         # Until the first membership change, every node has the members from its configuration.
         if index := raft.member_history[-1][0]:
             members = {node: addresses[node] for node in raft.members.everyone if node in addresses}
@@ -246,12 +250,14 @@ class PeerIo:
         self._follow_members()
         if not (self._pieces or self._copies or turn.snapshot_targets or self.snapshots.is_busy or self.repair.is_busy):
             return None
-        pieces, self._pieces = self._pieces, []
+        pieces = self._pieces
+        self._pieces = []
         self.snapshots.handle(pieces, now_ms)
         self.snapshots.start(turn.snapshot_targets, now_ms)
         state_machine = self.snapshots.install(now_ms)
         self.node.floor_max = self.snapshots.floor_max(now_ms)
-        copies, self._copies = self._copies, []
+        copies = self._copies
+        self._copies = []
         self.repair.handle(copies)
         messages: list[tuple[int, PeerMessage]] = [
             *self.snapshots.next_messages(now_ms),
@@ -279,13 +285,16 @@ class PeerIo:
         disconnected: a new or lagging node replays old changes first, and other nodes in its configuration may have
         joined in later changes.
         """
-        raft, state, transport = self.node.raft, self.node.context.state, self.transport
+        raft = self.node.raft
+        state = self.node.context.state
+        transport = self.transport
         change = raft.member_history[-1]
         is_final = change[0] <= min(raft.log.commit, state.applied)
         if self._seen == (change, is_final, self._reported_index):
             return
         self._seen = change, is_final, self._reported_index
-        addresses, members = state.addresses | raft.addresses, raft.members.everyone
+        addresses = state.addresses | raft.addresses
+        members = raft.members.everyone
         # Node ids are never reused, but a state written by version 0.2 may list nodes that had not joined yet.
         self.disks.removed.difference_update(members)
         if is_final:

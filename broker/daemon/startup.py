@@ -93,8 +93,10 @@ def join(
     now_ms: int,
 ) -> PeerIo:
     """Open the sockets to the other nodes. Raises StartError."""
-    config, state = settings.config, node.context.state
-    cluster, me = config.cluster, config.node.id
+    config = settings.config
+    state = node.context.state
+    cluster = config.cluster
+    me = config.node.id
     check_address(config, state.addresses | node.raft.addresses)
     # The log comes before the checkpoint, because `force-new` may have appended an entry with a new key.
     known = next((it[me].key for it in (node.raft.addresses, state.addresses) if me in it and it[me].key), "")

@@ -55,7 +55,8 @@ class UserLoad:
 
         A connection that was admitted before `since_s` and has not sent anything counts as closed.
         """
-        met, left = self.met, self.left
+        met = self.met
+        left = self.left
         for _ in range(min(met - self._seen, len(self._admitted_s))):
             self._admitted_s.popleft()
         self._seen = met

@@ -45,7 +45,8 @@ class AboutNode:
         """Answer one of the operations in OF_THIS_NODE. `more` holds extra fields for the reply."""
         context = self.context
         if op == "snapshot":  # The reply is sent once the checkpoint is on disk.
-            used_bytes, floor = context.disk.usage()["used_bytes"], self.raft.log.floor
+            used_bytes = context.disk.usage()["used_bytes"]
+            floor = self.raft.log.floor
             self.checkpoint_policy.ask(CheckpointRequest(route, sequence, context.now_ms, used_bytes, floor))
             return
         if op == "ping":
@@ -58,7 +59,8 @@ class AboutNode:
         elif op == "status":
             body = self._status()
         elif op == "crash":
-            self.crash, body = True, {}
+            self.crash = True
+            body = {}
         else:
             rooms = {**context.cluster_room.reported, self.raft.node: context.disk.room_bytes()}
             around = self.around
@@ -71,7 +73,9 @@ class AboutNode:
 
     def answer_checkpoints(self) -> None:
         """Reply to the clients whose requested checkpoint has been written to disk."""
-        context, floor, policy = self.context, self.raft.log.floor, self.checkpoint_policy
+        context = self.context
+        floor = self.raft.log.floor
+        policy = self.checkpoint_policy
         for asked in policy.finished:
             freed_bytes = max(0, asked.used_bytes - context.disk.usage()["used_bytes"])
             body = {"node": self.raft.node, "applied": policy.covered, "floor": floor}
@@ -81,17 +85,23 @@ class AboutNode:
 
     def not_primary_error(self) -> PenstockError:
         """Build the error for a request that only the primary can answer."""
-        primary, state, around = self.raft.primary, self.context.state, self.around
+        primary = self.raft.primary
+        state = self.context.state
+        around = self.around
         if primary and primary != self.raft.node:
             client = self._client_of(primary)
             key = nodes_for_clients(self.raft, state, around.about).get(client or "", "") if state.access.realm else ""
             return NotPrimary(f"node {self.raft.node} is a replica", "ask the primary", client, key, around.machine)
-        node, voters = self.raft.node, self.raft.members.voters
-        why, hint = "the nodes are connected, but have not elected one", "check the nodes' logs, disks and load"
+        node = self.raft.node
+        voters = self.raft.members.voters
+        why = "the nodes are connected, but have not elected one"
+        hint = "check the nodes' logs, disks and load"
         if node not in voters:
-            why, hint = f"node {node} is not a voter", "check its log, or ask another node"
+            why = f"node {node} is not a voter"
+            hint = "check its log, or ask another node"
         elif missing := ", ".join(f"node {it}" for it in voters if it != node and it not in around.connected):
-            why, hint = f"node {node} cannot reach {missing}", "start the nodes that are down, or repair the network"
+            why = f"node {node} cannot reach {missing}"
+            hint = "start the nodes that are down, or repair the network"
         return NoQuorum(f"no primary is known: {why}", hint)
 
     def _client_of(self, node: int) -> str | None:
@@ -99,7 +109,9 @@ class AboutNode:
         return known.client if known is not None else None
 
     def _status(self) -> dict[str, Any]:
-        context, state, about = self.context, self.context.state, self.around.about
+        context = self.context
+        state = self.context.state
+        about = self.around.about
         failed = context.applier.failed
         primary = about["primary"] if self.raft.is_primary else self._client_of(self.raft.primary)
         counters = {**vars(context.counters), "internal_errors": context.errors.count}

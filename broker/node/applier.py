@@ -146,7 +146,9 @@ class Applier:
         kept.
         """
         state = self.state_machine.state
-        groups_to_wake, timers, figures = state.groups_to_wake, state.timers, state.job_figures
+        groups_to_wake = state.groups_to_wake
+        timers = state.timers
+        figures = state.job_figures
         state.__init__(state.rows.disk)  # type: ignore[misc]
         state.job_figures, figures.after = figures, max(figures.after, end)
         try:

@@ -95,7 +95,8 @@ class AuditRecorder:
             for name, value in args.items()
             if name not in CONTENTS and value not in (None, {}) and (name not in defaults or value != defaults[name])
         }
-        access, sessions = self._context.state.access, self._context.state.sessions
+        access = self._context.state.access
+        sessions = self._context.state.sessions
         if op == "key_remove" and (key := access.keys.get(args.get("public", b""))) is not None:
             recorded |= {"user": access.users[key.user].name, "kind": key.kind, "name": key.name}
         if shown := _fingerprint_of(args.get("public"), recorded.get("kind", PASSWORD)):
@@ -118,11 +119,13 @@ class AuditRecorder:
         """
         sender: tuple[Any, ...] = act.user, act.kind, act.key, act.address, act.fingerprint
         if sender not in self._sums and len(self._sums) >= SENDERS_MAX:
-            act, args = Act(act.user, None, "", OTHERS, act.op, {}, act.outcome, act.count), {}
+            act = Act(act.user, None, "", OTHERS, act.op, {}, act.outcome, act.count)
+            args = {}
             sender = act.user, act.outcome, OTHERS
         sums = self._sums.setdefault(sender, {})
         if act.op not in sums and act.op not in ALONE and len(sums) >= OPS_MAX:
-            act, args = act._replace(op=FURTHER), {}
+            act = act._replace(op=FURTHER)
+            args = {}
         before = sums.get(act.op)
         if before is None:
             sums[act.op] = act._replace(args=kept(self._recorded_args(act.op, args)))
@@ -133,7 +136,8 @@ class AuditRecorder:
         """Write audit records for the requests and handshakes that were refused since the last call."""
         for address, count in Counter(self._context.around.take_refused()).items():
             self._add(Act(None, None, "", address, HANDSHAKE, {}, Unauthenticated.__name__, count), {})
-        sums, self._sums = self._sums, {}
+        sums = self._sums
+        self._sums = {}
         self.due_ms = self._context.now_ms + SUM_MS
         for act in (act for by_op in sums.values() for act in by_op.values()):
             self._context.propose(0, 0, cmd.AddRecord(), act=act)

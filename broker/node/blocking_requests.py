@@ -108,7 +108,8 @@ class BlockingRequests:
     # -- pulls --------------------------------------------------------------------------------------------------------
 
     def pull(self, route: bytes, session: Session, sequence: int, args: dict[str, Any]) -> None:
-        state, leasing = self.context.state, self._leasing
+        state = self.context.state
+        leasing = self._leasing
         sources = leasing.sources(args, session.user)
         state.work += SOURCE_WORK * (len(sources) - 1)
         self._latest[session.id] = sources
@@ -139,7 +140,8 @@ class BlockingRequests:
         If authentication is enabled, this also applies to messages that a limit has only just allowed. Otherwise a user
         who pulls constantly would get all of them.
         """
-        to_wake, has_users = self.context.state.groups_to_wake, bool(self.context.state.access.realm)
+        to_wake = self.context.state.groups_to_wake
+        has_users = bool(self.context.state.access.realm)
         for source in sources:
             name, group, *_ = source
             others = any(line != source for line in self.waiting.lines(name, group))
@@ -170,7 +172,8 @@ class BlockingRequests:
 
     def _lets_jobs_gather(self, waiter: Waiter) -> bool:
         """Return whether this is a pool's pull, and jobs are gathering in each of its queues that has any."""
-        until_ms, now_ms = self._gathering.until_ms, self.context.now_ms
+        until_ms = self._gathering.until_ms
+        now_ms = self.context.now_ms
         others = [source for source in waiter.keys if until_ms.get(source.queue, 0) <= now_ms]
         if len(others) == len(waiter.keys) or waiter.session not in self.context.state.pools.open:
             return False
@@ -191,7 +194,8 @@ class BlockingRequests:
         ]
         present = {source.wanted for source in waiting}
         busy = {lease.session for lease in state.leases_of(queue)}
-        between_ms, granted_ms = self.context.now_ms - PULL_GAP_MS, 0
+        between_ms = self.context.now_ms - PULL_GAP_MS
+        granted_ms = 0
         for (id, _, wanted, session), at_ms in self._leasing.grants.items():
             if id == queue.id:
                 granted_ms = max(granted_ms, at_ms)
@@ -225,8 +229,10 @@ class BlockingRequests:
 
         If `only` is given, count only the consumers in that group.
         """
-        state, grants = self.context.state, self._leasing.grants
-        queue, after_ms = state.queue(name), self.context.now_ms - PULL_GAP_MS
+        state = self.context.state
+        grants = self._leasing.grants
+        queue = state.queue(name)
+        after_ms = self.context.now_ms - PULL_GAP_MS
         state.work += (len(state.leases) + len(grants)) >> 5
         waiting = [
             waiter
@@ -263,7 +269,8 @@ class BlockingRequests:
         self.waiting.remove(session.id, sequence)
         if op == "read":
             args = reads.with_first_offset(self.context.state, args)
-        keys, args["asked"] = reads.wait_keys(op, args), asked
+        keys = reads.wait_keys(op, args)
+        args["asked"] = asked
         waiter = Waiter(
             keys, op, route, session.id, sequence, args, self.context.now_ms + args["wait_ms"], session.user
         )
@@ -328,9 +335,11 @@ class BlockingRequests:
         return self.event_buffer.last if after == "now" else position_of(after)
 
     def _try_watch(self, waiter: Waiter) -> bool:
-        args, event_buffer = waiter.args, self.event_buffer
+        args = waiter.args
+        event_buffer = self.event_buffer
         whole = event_buffer.holds(args["after"])
-        caller, may_see = self._caller_of(waiter.route, ANYONE), None
+        caller = self._caller_of(waiter.route, ANYONE)
+        may_see = None
         if caller is not None:
             may_see = lambda queue: SEE in caller.on(EVERYTHING if queue is None else queue)  # noqa: E731
         after = min(args["after"], event_buffer.last)
@@ -376,7 +385,9 @@ class BlockingRequests:
 
     def end_turn(self) -> None:
         """Answer the waiting requests that have become answerable in this loop iteration, or have timed out."""
-        context, state, waiting = self.context, self.context.state, self.waiting
+        context = self.context
+        state = self.context.state
+        waiting = self.waiting
         if self._unanswered:
             self._answer_rest()
         if waiting.held:
@@ -392,7 +403,8 @@ class BlockingRequests:
                 self._answer_all((name,))
             state.queues_with_ended_jobs.clear()
         if state.rows_to_tell:
-            changed, state.rows_to_tell = state.rows_to_tell, {}
+            changed = state.rows_to_tell
+            state.rows_to_tell = {}
             for wait_key in dict.fromkeys(key for row in changed for key in reads.told_keys(*row)):
                 self._answer_all(wait_key)
         # Requests for queues that were just deleted have been refused above, so every timed-out request's queue still
@@ -413,7 +425,8 @@ class BlockingRequests:
         The user who holds the fewest of the group's messages is served first, and ties go to the oldest pull. A pull
         that cannot be served right now keeps waiting without blocking other pulls.
         """
-        waiting, lines = self.waiting, self.waiting.lines(queue, group)
+        waiting = self.waiting
+        lines = self.waiting.lines(queue, group)
         if not lines:  # No pull is waiting for this group, which is usual after an ack.
             return
         has_users = bool(self.context.state.access.realm)
@@ -425,10 +438,12 @@ class BlockingRequests:
         heapify(heads)
         while heads:
             if self.context.reply_bytes >= REPLY_BYTES_MAX:
-                self._unanswered[queue, group], self.has_more = None, True
+                self._unanswered[queue, group] = None
+                self.has_more = True
                 return
             at = heads[0][-1]
-            line, waiter = lines[at], waiting.first(lines[at])
+            line = lines[at]
+            waiter = waiting.first(lines[at])
             if waiter is not None and not self._leasing.may_serve(waiter, line):
                 waiting.hold(line)
             elif waiter is not None and not self._try_answer(waiter) and not self._step_aside(waiter):
@@ -456,7 +471,8 @@ class BlockingRequests:
 
         A pull is retried once its client has read its replies, finished leased messages or ended its session.
         """
-        state, may_serve = self.context.state, self._leasing.may_serve
+        state = self.context.state
+        may_serve = self._leasing.may_serve
         for session_id, held in self.waiting.still_held():
             if session_id not in state.sessions or any(may_serve(waiter, source) for waiter, source in held):
                 for source in self.waiting.resume(session_id):
@@ -473,7 +489,9 @@ class BlockingRequests:
 
     def _answer_rest(self) -> None:
         """Retry the waiting requests that were left unanswered in the previous loop iteration."""
-        keys, self._unanswered, self.has_more = self._unanswered, {}, False
+        keys = self._unanswered
+        self._unanswered = {}
+        self.has_more = False
         for key in keys:
             if len(key) == 1:
                 self._answer_all(key)
@@ -544,7 +562,9 @@ def _subject_of(args: dict[str, Any]) -> Subject | None:
 
     Raises InvalidArgument.
     """
-    queue, first, count = args.get("queue"), args.get("first"), args.get("count")
+    queue = args.get("queue")
+    first = args.get("first")
+    count = args.get("count")
     if first is None and count is not None:
         raise InvalidArgument("count is given, and first is missing", "give the offset of the first message, too")
     if queue is None:

@@ -194,7 +194,8 @@ def restore(state_machine: StateMachine, meta: bytes | None, queues: list[bytes]
     if meta is None:
         return
     fields = full_meta(msgpack.unpackb(meta))
-    state.applied, state.stamp_ms = fields["applied"], fields["stamp_ms"]
+    state.applied = fields["applied"]
+    state.stamp_ms = fields["stamp_ms"]
     state.protocol = fields["protocol"]
     state.clock.offset_ms = fields["clock_offset_ms"]
     state.next_queue_id = fields["next_queue_id"]
@@ -249,6 +250,7 @@ def _restore_leases(state: State, queue: Queue, row: GroupRow) -> None:
     for fields in map(full_lease, row.leases):
         lease_id, session_id, pull, ends_ms, since_ms, spans, running, shared_by = fields
         lease = Lease(lease_id, queue.id, group, session_id, pull, [Span(*span) for span in spans], ends_ms, since_ms)
-        lease.running, lease.shared_by = frozenset(running), shared_by
+        lease.running = frozenset(running)
+        lease.shared_by = shared_by
         group.leased += sum(span.end - span.first for span in lease.spans)
         state.add_lease(lease)

@@ -76,7 +76,8 @@ class CheckpointPolicy:
         `rows` is the number of changed rows, and `room_bytes` is the space left for new messages.
         """
         if applied != self._applied:
-            self._applied, self._applied_ms = applied, now_ms
+            self._applied = applied
+            self._applied_ms = now_ms
         entries = applied - self.covered
         if not entries:
             return self.is_overdue
@@ -107,7 +108,9 @@ class CheckpointPolicy:
         """
         applied = taken.applied
         self._rows_max = max(ROWS_MAX, _repeated_bytes(taken) // STATE_BYTES_EACH)
-        self.covered, self._made_ms, self.is_overdue = applied, now_ms, False
+        self.covered = applied
+        self._made_ms = now_ms
+        self.is_overdue = False
         if self.log.floor >= min(applied if is_alone else applied - KEPT_ENTRIES, floor_max):
             self.finished += self.requested
             self.requested = []
@@ -115,7 +118,8 @@ class CheckpointPolicy:
     def failed(self, now_ms: int) -> list[CheckpointRequest]:
         """Record that a checkpoint failed, and return the requests that were waiting for it."""
         self.retry_ms = now_ms + RETRY_MS
-        asked, self.requested = self.requested, []
+        asked = self.requested
+        self.requested = []
         return asked
 
 

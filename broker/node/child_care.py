@@ -34,7 +34,8 @@ def has_work(state: State) -> bool:
 
 def due(context: TurnContext) -> Iterator[cmd.Command]:
     """Yield a bounded number of commands. The caller must apply each command before taking the next one."""
-    state, children = context.state, context.state.children
+    state = context.state
+    children = context.state.children
     if children.look():
         yield from _forget_released(state)
     work_max = state.work + WORK_MAX
@@ -54,11 +55,12 @@ def _forget_released(state: State) -> Iterator[cmd.Command]:
             return
         jobs = released[queue_id := next(iter(released))]
         (first, end), queue = jobs.pop_first(), state.queues.with_id(queue_id)
-        for start, stop in [*islice(queue.outcomes.held.within(first, end), 1)] if queue and not queue.deleted else ():
-            assert queue is not None
-            jobs.include(stop := min(stop, start + CANCEL_MAX), end)
-            if (needed := state.children.needed(queue, start, stop)).total < stop - start:
-                yield cmd.ForgetJobs(queue.name, start, stop - start, needed.counted())
+        if queue and not queue.deleted:
+            for start, stop in [*islice(queue.outcomes.held.within(first, end), 1)]:
+                assert queue is not None
+                jobs.include(stop := min(stop, start + CANCEL_MAX), end)
+                if (needed := state.children.needed(queue, start, stop)).total < stop - start:
+                    yield cmd.ForgetJobs(queue.name, start, stop - start, needed.counted())
         if not jobs:
             del released[queue_id]
 

@@ -133,7 +133,8 @@ class ClientConnections:
         if (before.users, before.roles) == (access.users, access.roles) and before.keys.keys() <= access.keys.keys():
             return revoked, changed  # Keys were only added, typically by a login, so no connection is affected.
         for route in self.keys:
-            caller, former = self._holder(access, route), self._holder(before, route)
+            caller = self._holder(access, route)
+            former = self._holder(before, route)
             if caller is None:
                 revoked.append(route)
             elif former is None or former.grants != caller.grants:
@@ -174,8 +175,10 @@ class ClientConnections:
         return {"items": items, "more": len(ids) > len(items)}
 
     def _about(self, route: bytes) -> dict[str, Any]:
-        connection, access = self._connections[route], self.context.state.access
-        session, key = self.context.state.sessions[connection.session], self.key_of(route)
+        connection = self._connections[route]
+        access = self.context.state.access
+        session = self.context.state.sessions[connection.session]
+        key = self.key_of(route)
         caller = self._holder(access, route) if access.realm else None
         return {
             "session": session.id, "client": session.client,
@@ -216,7 +219,8 @@ class ClientConnections:
 
         A client with an expired key can only resume, so that it can finish its leased messages.
         """
-        sequence, context = request.sequence, self.context
+        sequence = request.sequence
+        context = self.context
         args = check_hello(request, bool(context.state.access.realm))
         token = args.get("session")
         caller = self.caller(route, ANYONE if token is None else OPERATIONS["hello"].rule)
@@ -278,7 +282,8 @@ class ClientConnections:
         If authentication is enabled, the fields include the members' public keys and the log index of the last
         membership change.
         """
-        raft, state = self.context.raft, self.context.state
+        raft = self.context.raft
+        state = self.context.state
         nodes = nodes_for_clients(raft, state, self.about)
         if not state.access.realm:
             return {"nodes": [*nodes]}

@@ -58,7 +58,8 @@ class ClusterRoom:
 
         `size` is the number of bytes about to be published, and `own_bytes` is the free space of this node.
         """
-        me, voters = self._raft.node, self._raft.members.voters
+        me = self._raft.node
+        voters = self._raft.members.voters
         rooms = {node: self._room(node) for node in voters if node in self.reported and node != me} | {me: own_bytes}
         self._note_shortages(rooms, size, now_ms)
         lasting = {node for node, it in self._shortages.items() if now_ms - it.since_ms >= PATIENCE_MS}
@@ -68,7 +69,8 @@ class ClusterRoom:
             if me in lasting:
                 self.successor = max(with_room, key=lambda node: (with_room[node], node))
             else:
-                rooms, self.passed_over = with_room, lasting
+                rooms = with_room
+                self.passed_over = lasting
         return min(NodeRoom(room, node) for node, room in rooms.items())
 
     def _room(self, node: int) -> int:

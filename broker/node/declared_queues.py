@@ -20,7 +20,8 @@ class DeclaredQueues:
     """The declarations of one configuration, which a primary compares with its state once in each term."""
 
     def __init__(self, commands: Sequence[cmd.Create] = (), needs_users: bool = False) -> None:
-        self._commands, self._needs_users = commands, needs_users
+        self._commands = commands
+        self._needs_users = needs_users
         self.term = 0  # The term of the latest comparison.
 
     def create_missing(self, context: TurnContext) -> None:

@@ -33,7 +33,8 @@ def handle_fairly(
         return [] if handle(*received[0]) else [*received]
     left: list[Message] = []
     used: dict[Payer, int] = {}
-    state, before = context.state, context.state.work
+    state = context.state
+    before = context.state.work
     is_any_spent = False  # Until a share is used up, there is no need to look up the payer of each request.
     for count, message in enumerate(received, 1):
         route, frames = message

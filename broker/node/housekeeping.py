@@ -305,7 +305,8 @@ class Housekeeping:
         self.away = {session_id: until_ms + slept_ms for session_id, until_ms in self.away.items()}
 
     def _due_timers(self, now_ms: int) -> Iterator[Command]:
-        expired, changes_max = 0, self.state.changes + CHANGES_MAX
+        expired = 0
+        changes_max = self.state.changes + CHANGES_MAX
         while self._timers and self._timers[0].due_ms <= now_ms and expired < EXPIRED_MAX:
             if self.state.changes > changes_max:
                 return
@@ -340,7 +341,8 @@ class Housekeeping:
 
     def _take_timers(self) -> None:
         """Move the timers that recent commands have set into the heap."""
-        new, self.state.timers = self.state.timers, []
+        new = self.state.timers
+        self.state.timers = []
         if len(self._timers) > self._timers_max:
             # Most timers in the heap are obsolete by now: their leases were acked or extended, or their groups have an
             # earlier timer.
@@ -457,7 +459,8 @@ class RetentionScan:
 
     def _arrays_of(self, queue: Queue) -> Generator[Command, None, bool]:
         """Yield a command that forgets some expired arrays, and return whether there may be more."""
-        arrays, until_ms = queue.arrays, self._parents.since_ms
+        arrays = queue.arrays
+        until_ms = self._parents.since_ms
         # Arrays of acked messages have no outcomes to keep. But a paused queue may be about to import the outcomes.
         if queue.paused or any(queue.outcomes.counts.totals.values()):
             until_ms -= queue.options.result_ttl_ms
@@ -468,22 +471,26 @@ class RetentionScan:
         is_behind = bool(arrays.purged) or len(expired) == ARRAYS_MAX
         for id, jobs in expired.items():
             if (rest := arrays.get(id)) is not None:
-                jobs, is_behind = jobs[: len(jobs) - len(rest.jobs) + 1], True
-            for first, end in jobs if queue.id in self._passed else ():
-                self._passed[queue.id].again.include(first, end)
+                jobs = jobs[: len(jobs) - len(rest.jobs) + 1]
+                is_behind = True
+            if queue.id in self._passed:
+                for first, end in jobs:
+                    self._passed[queue.id].again.include(first, end)
         return is_behind
 
     def _outcomes_of(self, queue: Queue) -> Generator[Command, None, bool]:
         """Yield commands that forget the outcomes that have newly expired, and return whether there may be more."""
         passed = self._passed.get(queue.id) or Passed(self._start_ms + REVIEW_MS)
         expired: list[Outcome] = []
-        last, steps = passed.index, 0
+        last = passed.index
+        steps = 0
         for step_index, step in islice(queue.outcomes.after(passed.index), STEPS_MAX):
             # Imported outcomes share a log entry but can have different finish times.
             ended_ms = max([outcome.stamp_ms for outcome in step], default=0)
             if ended_ms + queue.options.result_ttl_ms > self._parents.since_ms:
                 break
-            last, steps = step_index, steps + 1
+            last = step_index
+            steps = steps + 1
             expired += step
         if not steps:
             return False
@@ -493,7 +500,8 @@ class RetentionScan:
             return steps == STEPS_MAX
         if (yield from self._forget(queue, over)):
             return True
-        passed.index, self._passed[queue.id] = last, passed
+        passed.index = last
+        self._passed[queue.id] = passed
         return steps == STEPS_MAX
 
     def _review(self, queue: Queue, passed: Passed) -> Generator[Command, None, bool]:
@@ -525,15 +533,17 @@ class RetentionScan:
             is_expired = outcome.stamp_ms + queue.options.result_ttl_ms <= self._parents.since_ms
             for first, end, arrays in queue.arrays.along(outcome.first, outcome.first + outcome.count):
                 if not arrays:
-                    for free in self._not_needed(queue, outcome.part(first, end)) if is_expired else ():
-                        over.add(*free)
+                    if is_expired:
+                        for free in self._not_needed(queue, outcome.part(first, end)):
+                            over.add(*free)
                     for needed in over.gaps(first, end):
                         passed.needed.include(*needed)
         return over
 
     def _not_needed(self, queue: Queue, outcome: Outcome) -> Iterator[tuple[int, int]]:
         """Yield the ranges of jobs in `outcome` that neither a dependent job nor a dead letter still needs."""
-        first, end = outcome.first, outcome.first + outcome.count
+        first = outcome.first
+        end = outcome.first + outcome.count
         parents = self._parents.ranges.get(queue.name)
         free = self.state.children.needed(queue, first, end).gaps(first, end)
         if parents is not None:

@@ -48,7 +48,8 @@ class InternalErrors:
             return error
         if isinstance(error, self.fatal):
             raise error
-        id, kind = id_of(error), type(error).__name__
+        id = id_of(error)
+        kind = type(error).__name__
         self.count += 1
         self.unlogged.append(Unexpected(id, doing, error))
         return InternalError(
@@ -58,7 +59,8 @@ class InternalErrors:
 
     def take(self) -> list[Unexpected]:
         """Return the exceptions that have not been logged yet, and clear the list."""
-        taken, self.unlogged = self.unlogged, []
+        taken = self.unlogged
+        self.unlogged = []
         return taken
 
 

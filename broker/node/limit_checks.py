@@ -43,14 +43,21 @@ def check_waiting(waiting: WaitQueues, waiter: Waiter, limits: Limits, caller: C
 
     `caller` is None if there are no users.
     """
-    of_session, of_user = waiting.count(waiter.session), waiting.of_users[waiter.user]
+    of_session = waiting.count(waiter.session)
+    of_user = waiting.of_users[waiter.user]
     limit_of_user = max(1, limits.parked_total * limits.user_share // 100)
     if of_session >= limits.parked:
-        count, limit, setting = f"this session has {of_session}", limits.parked, "parked"
+        count = f"this session has {of_session}"
+        limit = limits.parked
+        setting = "parked"
     elif caller is not None and caller.user != NODE_USER and of_user >= limit_of_user:
-        count, limit, setting = f"{caller.name} has {of_user}", limit_of_user, "user_share"
+        count = f"{caller.name} has {of_user}"
+        limit = limit_of_user
+        setting = "user_share"
     elif len(waiting) >= limits.parked_total:
-        count, limit, setting = f"all sessions have {len(waiting)}", limits.parked_total, "parked_total"
+        count = f"all sessions have {len(waiting)}"
+        limit = limits.parked_total
+        setting = "parked_total"
     else:
         return
     raise LimitReached(
@@ -81,7 +88,8 @@ def _check_user(
     if caller.user == NODE_USER:
         return
     state.work += len(present) >> 4
-    count, limit = sum([item.user == caller.user for item in present]), getattr(limits, f"user_{what}")
+    count = sum([item.user == caller.user for item in present])
+    limit = getattr(limits, f"user_{what}")
     if count >= limit:
         raise LimitReached(
             f"{caller.name} has {count} {what}, and the limit is {limit} for each user",

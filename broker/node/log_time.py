@@ -32,7 +32,8 @@ class LogTime:
         The largest offset is kept, because it comes from the message with the lowest latency.
         """
         if stamp_ms and (not self.is_known or stamp_ms - now_ms > self.ahead_ms):
-            self.ahead_ms, self.is_known = stamp_ms - now_ms, True
+            self.ahead_ms = stamp_ms - now_ms
+            self.is_known = True
 
     def estimate(self, state: State, now_ms: int, wall_ms: int) -> None:
         """Estimate the current log time, using the wall clock to tell how long ago the last entry was written.

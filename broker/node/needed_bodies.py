@@ -81,13 +81,16 @@ class NeededBodies:
             return self._held_by_step(key, index)
         if (raw := self._disk.row(table, key)) is None or (extent := EXTENTS.unpack(raw)).entry_index != index:
             return 0, []
-        (floor, ended, _), by = self._of_queue(key), extent.start - extent.first
+        (floor, ended, _) = self._of_queue(key)
+        by = extent.start - extent.first
         return 1, [(first + by, end + by) for first, end in ended.gaps(max(floor, extent.first), extent.end)]
 
     def _held_by_step(self, key: bytes, index: int) -> tuple[int, list[tuple[int, int]]]:
-        outcomes, own = self.outcomes(key).get(index, []), int.from_bytes(key[4:], "big")
+        outcomes = self.outcomes(key).get(index, [])
+        own = int.from_bytes(key[4:], "big")
         forgotten = RangeSet(self._of_queue(key).forgotten.get(own, ()))
-        references, needed = int(own == index and bool(outcomes)), []
+        references = int(own == index and bool(outcomes))
+        needed = []
         for outcome in outcomes:
             at = outcome.first
             kept = [(first - at, end - at) for first, end in forgotten.gaps(at, at + outcome.count)]
@@ -105,7 +108,8 @@ class NeededBodies:
         The key comes with its extent, or with None for a step. None alone marks a point where the caller can pause.
         """
         owner = queue_key[-4:]
-        before, now = _released(row_before), self._of_queue(owner)
+        before = _released(row_before)
+        now = self._of_queue(owner)
         for index, ranges in now.forgotten.items():
             if before.forgotten.get(index) != ranges:
                 yield owner + number(index), None
@@ -128,7 +132,8 @@ def _newly_ended(before: Released, now: Released) -> Iterator[tuple[int, int]]:
         yield now.floor - 1, now.floor
     old_starts, old_ends, starts, ends = (array("q", raw) for raw in (*before.ended.pack(), *now.ended.pack()))
     for at in range(0, len(starts), COMPARED):
-        new, old = slice(at, at + COMPARED), slice(place := bisect_left(old_starts, starts[at]), place + COMPARED)
+        new = slice(at, at + COMPARED)
+        old = slice(place := bisect_left(old_starts, starts[at]), place + COMPARED)
         if starts[new] != old_starts[old] or ends[new] != old_ends[old]:
             known = {*zip(old_starts[old], old_ends[old], strict=True)}
             for ended in zip(starts[new], ends[new], strict=True):

@@ -149,7 +149,8 @@ class Node:
     ) -> None:
         """Create the components that depend on the state machine. `access` is passed to `RequestHandler`."""
         around = self.around
-        state_machine.state.job_figures, self.job_figures.after = self.job_figures, self.raft.log.last
+        state_machine.state.job_figures = self.job_figures
+        self.job_figures.after = self.raft.log.last
         log_ms = now_ms + self._log_time.ahead_ms
         applier = Applier(state_machine, self.raft, disk, self.errors, self._with_configured)
         self.context = TurnContext(applier, self.raft, disk, limits, around, self.counters, self.errors, log_ms)
@@ -299,7 +300,8 @@ class Node:
         return self._end_turn(now_ms)
 
     def _begin_turn(self, now_ms: int) -> None:
-        log_ms, wall_ms = now_ms + self._log_time.ahead_ms, now_ms + self.wall_ahead_ms
+        log_ms = now_ms + self._log_time.ahead_ms
+        wall_ms = now_ms + self.wall_ahead_ms
         self.context.begin(now_ms, log_ms, wall_ms, now_ms - self.heard_primary_ms, self.outbox.held_bytes)
 
     def _turn_as_primary(self, now_ms: int, received: Sequence[Message], lost: Sequence[bytes]) -> None:
@@ -374,7 +376,8 @@ class Node:
         None means forever. An expired key may still connect for `lease_max`, so that its client can finish the messages
         that it has leased.
         """
-        access, lease_max_ms = self.context.state.access, self.context.limits.lease_max_ms
+        access = self.context.state.access
+        lease_max_ms = self.context.limits.lease_max_ms
         return {
             public: None if key.expires_ms is None else key.expires_ms + lease_max_ms
             for public, key in access.keys.items()
@@ -420,7 +423,9 @@ class Node:
 
         Returns False if this node cannot apply an entry and is handing its role to another voter.
         """
-        state, log, applier = self.context.state, self.raft.log, self.context.applier
+        state = self.context.state
+        log = self.raft.log
+        applier = self.context.applier
         given_up: list[int] = []
         while state.applied < log.last:
             applier.apply(log.entries(state.applied + 1, APPLY_BYTES), log.last, now_ms)
@@ -435,7 +440,8 @@ class Node:
         self._make_parts(context.state_machine, context.disk, context.limits, now_ms, self.requests.access)
         self._begin_turn(now_ms)
         self._primary_term = self.raft.term
-        state.term_ms, state.firsts_of_term = self.context.now_ms, {}
+        state.term_ms = self.context.now_ms
+        state.firsts_of_term = {}
         if given_up:
             self.context.propose(0, 0, cmd.SkipEntries(tuple(given_up)))
         return True
@@ -458,7 +464,9 @@ class Node:
         The replies in the outbox depend on entries that may never be committed. So those requests are refused, and the
         clients repeat them at the new primary.
         """
-        self._primary_term, self._awaits_commit, self.requests.transfer_target = 0, False, 0
+        self._primary_term = 0
+        self._awaits_commit = False
+        self.requests.transfer_target = 0
         unsent = [(route, wire.parse_reply(frames).sequence) for route, frames in self.outbox.discard()]
         for route, sequence in unsent + self.blocking.drain():
             self.context.refuse(route, sequence, self.about_node.not_primary_error())
@@ -490,7 +498,9 @@ class Node:
 
     def wait_ms(self, now_ms: int) -> int:
         """Return how long the node can sleep if nothing is received."""
-        raft, log, policy = self.raft, self.raft.log, self.checkpoint_policy
+        raft = self.raft
+        log = self.raft.log
+        policy = self.checkpoint_policy
         most_ms = WAIT_MAX_MS
         if self.thinning.is_busy:
             most_ms = min(most_ms, self.thinning.next_ms() - now_ms)
@@ -529,7 +539,9 @@ class Node:
         return self._end_turn(now_ms, last=True)
 
     def _end_turn(self, now_ms: int, deposed: bool = False, last: bool = False) -> Turn:
-        context, raft, state = self.context, self.raft, self.context.state
+        context = self.context
+        raft = self.raft
+        state = self.context.state
         if self._postponed:
             # Postponed requests will be counted when they are passed in again.
             self.counters.heard -= len(self._postponed)
@@ -581,7 +593,10 @@ class Node:
         Call this last in a loop iteration, because afterwards the state machine expects to find the checkpoint's rows
         on disk.
         """
-        context, limits, raft, policy = self.context, self.context.limits, self.raft, self.checkpoint_policy
+        context = self.context
+        limits = self.context.limits
+        raft = self.raft
+        policy = self.checkpoint_policy
         state = context.state
         is_due = policy.is_due(
             state.applied, state.rows.count, now_ms, limits.checkpoint_entries, limits.checkpoint_bytes,
@@ -612,7 +627,9 @@ class Node:
 
     def _consensus(self) -> checkpoint.Consensus:
         """Choose how far to delete the log, and return that index with the term and members for a restart."""
-        raft, log, applied = self.raft, self.raft.log, self.context.state.applied
+        raft = self.raft
+        log = self.raft.log
+        applied = self.context.state.applied
         floor = self.checkpoint_policy.floor(applied, raft.is_alone, self.context.limits.retain_bytes)
         # Limit the number of deleted log entries, because deleting them must not delay the next heartbeat.
         floor = max(log.floor, min(floor, self.floor_max, log.floor + FLOOR_STEP))

@@ -36,7 +36,8 @@ class PoolRestarts:
         """Ask a pool to restart. Return {} until the pool has tried the new code, and then the `error` or ""."""
         if "number" not in args:  # The client only wants to know whether it may.
             return {}
-        session_id, number = args["session"], args["number"]
+        session_id = args["session"]
+        number = args["number"]
         report = self._reports.find_report(session_id)
         if report is None:
             raise NotFound("this pool has not reported lately", "`penstock pool list` shows the running pools")

@@ -38,11 +38,13 @@ class RateHistory:
 
     def look(self, queue: Queue, now_ms: int) -> None:
         """Add what has happened in a queue since the last look to the current minute."""
-        before, now = self._totals.get(queue.id, queue.totals_at_load), queue.totals()
+        before = self._totals.get(queue.id, queue.totals_at_load)
+        now = queue.totals()
         self._totals[queue.id] = now
         if now == before:
             return
-        minute, minutes = now_ms // MINUTE_MS, self._minutes.setdefault(queue.id, array("I"))
+        minute = now_ms // MINUTE_MS
+        minutes = self._minutes.setdefault(queue.id, array("I"))
         if not minutes or minutes[-3] != minute:
             minutes.extend((minute, 0, 0))
         for at in (-2, -1):  # The total of finished messages drops when a consumer group is deleted.
@@ -52,7 +54,8 @@ class RateHistory:
 
     def of(self, queue: Queue, now_ms: int) -> dict[str, Any]:
         """Return the reply to a `rates` request."""
-        at, minutes = self._state.clock.at, self._minutes.get(queue.id, array("I"))
+        at = self._state.clock.at
+        minutes = self._minutes.get(queue.id, array("I"))
         self._state.work += len(minutes) >> 3
         rows = [[at(minutes[i] * MINUTE_MS), minutes[i + 1], minutes[i + 2]] for i in range(0, len(minutes), 3)]
         since_ms = now_ms if self.since_ms is None else self.since_ms

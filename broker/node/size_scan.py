@@ -54,7 +54,8 @@ class SizeScan:
         queue = self._state.queues.with_id(queue_id)
         if not has_room or queue is None or not self._state.counts_sizes(queue):
             return
-        sizes, found = queue.sizes, []
+        sizes = queue.sizes
+        found = []
         at = max(sizes.searched, queue.first_needed)
         for _ in range(RANGES_MAX):
             if at < queue.next and (end := sizes.measured.end_at(at) or queue.holes.end_at(at)):
@@ -95,7 +96,8 @@ class SizeScan:
                 group = queue.groups[""]
                 if (run := next(group.ended.gaps(max(at, group.floor), queue.next), None)) is None:
                     break
-                at, found = run[1], {(id, first) for first in _partly_finished(queue, *run)}
+                at = run[1]
+                found = {(id, first) for first in _partly_finished(queue, *run)}
                 self._seen |= found
                 offsets = tuple(sorted(first for _, first in found & before))
                 yield cmd.Measure(id, offsets) if offsets else None
@@ -135,8 +137,10 @@ def before_moving(command: cmd.Command, payloads: PayloadReader) -> list[cmd.Mea
 
 def with_sizes(command: cmd.Measure, payloads: PayloadReader, work: int = STEP_WORK) -> cmd.Measure:
     """Add the sizes to a command, and leave out the extents that would take too long. Raises CorruptEntry."""
-    state, sizes = payloads.state, []
-    queue, work_max = state.queues.loaded[command.queue_id], state.work + work
+    state = payloads.state
+    sizes = []
+    queue = state.queues.loaded[command.queue_id]
+    work_max = state.work + work
     for first in command.offsets:
         sizes.append(_sizes_of(queue, queue.extents.at(first), payloads))
         if state.work > work_max:
@@ -150,7 +154,8 @@ def _sizes_of(queue: Queue, extent: Extent, payloads: PayloadReader) -> tuple[in
     payloads.state.work += extent.count >> 3
     if not runs or extent.total == 1:
         return (extent.size if runs else 0,) * extent.count
-    raw, by = payloads(extent.entry_index), extent.start - extent.first
+    raw = payloads(extent.entry_index)
+    by = extent.start - extent.first
     bounds = payloads.bounds(extent.entry_index, raw)
     unfinished = join_payload([Part(raw, first + by, end + by, False, bounds) for first, end in runs])
     payloads.state.work += len(unfinished) >> 11

@@ -45,7 +45,9 @@ class SlowCommits:
         log = self._raft.log
         confirmed_index = min(log.commit, log.stable)  # Replies also wait for a flush in the background.
         if not self._raft.is_primary or not confirmed_index < self._index <= log.last:
-            self._index, self._since_ms, self._due_ms = log.last, now_ms, now_ms + NOTICE_MS
+            self._index = log.last
+            self._since_ms = now_ms
+            self._due_ms = now_ms + NOTICE_MS
             # With nothing to commit, the node may sleep until its next heartbeat.
             self._late_ms = now_ms + LATE_MS + (0 if confirmed_index < log.last else self._raft.timing.heartbeat_ms)
         if now_ms < self._due_ms:

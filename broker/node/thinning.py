@@ -49,7 +49,9 @@ class Thinning:
     """
 
     def __init__(self, context: TurnContext, now_ms: int) -> None:
-        self._context, self._disk, self._now_ms = context, context.disk, now_ms
+        self._context = context
+        self._disk = context.disk
+        self._now_ms = now_ms
         self._bodies = NeededBodies(self._disk)
         consensus = self._disk.row("state", b"consensus")
         self.applied, self.floor = context.state.applied, unpack_consensus(consensus).floor if consensus else 0
@@ -72,14 +74,19 @@ class Thinning:
     def scan(self, now_ms: int) -> None:
         """Start to look through all rows of the checkpoint."""
         if self._is_on:
-            self._scanning, self._scan_ms, self.is_busy = deque([self._scan()]), now_ms + QUIET_MS, True
+            self._scanning = deque([self._scan()])
+            self._scan_ms = now_ms + QUIET_MS
+            self.is_busy = True
 
     def note_checkpoint(self, context: TurnContext, taken: Checkpoint, now_ms: int) -> None:
         """Note what a checkpoint changes. It must not be on disk yet, but must be there before the next `step`."""
-        self.applied, self.floor, self._now_ms = taken.applied, taken.floor, now_ms
+        self.applied = taken.applied
+        self.floor = taken.floor
+        self._now_ms = now_ms
         if context.state.protocol < LONG_LIFE_PROTOCOL:
             return
-        before, self._shared = self._shared, dict(context.state.references.shared)
+        before = self._shared
+        self._shared = dict(context.state.references.shared)
         self._bodies.clear()
         if not self._is_on:
             self._is_on = True
@@ -116,7 +123,9 @@ class Thinning:
 
         The work grows with the entries that the turn has `written`, so that thinning keeps up with any traffic.
         """
-        self._context, self._now_ms, self._thinned = context, now_ms, []
+        self._context = context
+        self._now_ms = now_ms
+        self._thinned = []
         self.is_busy = not context.around.only_reads
         if not self.is_busy or now_ms < self.next_ms():
             return []
@@ -187,7 +196,8 @@ class Thinning:
 
     def _note(self, table: str, key: bytes, index: int, has_dropped: bool = False) -> int:
         """Remember that a row refers to an entry, unless the entry is too small to thin. Return the cost."""
-        size, gain = 0, min(GAIN_BYTES, DROPPED_GAIN_BYTES) if has_dropped else GAIN_BYTES
+        size = 0
+        gain = min(GAIN_BYTES, DROPPED_GAIN_BYTES) if has_dropped else GAIN_BYTES
         if index not in self._holders:
             bounds = self._context.payload.known_bounds(index)
             is_large = bounds is not None and bounds.bodies[-1] >= gain
@@ -221,8 +231,10 @@ class Thinning:
                 self._dropping.discard(index)
 
     def _examine(self, index: int) -> Work:
-        self._examined, holders = index, self._holders[index]
-        missing, needed = 1 + self._shared.get(index, 0), RangeSet()
+        self._examined = index
+        holders = self._holders[index]
+        missing = 1 + self._shared.get(index, 0)
+        needed = RangeSet()
         for holder in [*holders]:
             references, ranges = self._bodies.held_by(holder, index)
             missing -= references
@@ -269,5 +281,6 @@ class Thinning:
 
 def _is_sparse(bounds: Bounds, needed: RangeSet, gain: int) -> bool:
     count = len(bounds.bodies) - 1
-    size, nils = bounds.size(0, count), (count - needed.total) * (1 if bounds.headers is None else 2)
+    size = bounds.size(0, count)
+    nils = (count - needed.total) * (1 if bounds.headers is None else 2)
     return size - nils - sum([bounds.size(*some) for some in needed]) >= max(gain, size // 3)

@@ -201,8 +201,13 @@ class TurnContext:
         """
         stamp_ms = self.state.stamp_ms
         self.now_ms = log_ms if log_ms > stamp_ms else stamp_ms
-        self.clock_ms, self.wall_ms, self.lag_ms = clock_ms, wall_ms, lag_ms
-        self.replies, self.greeted, self.reply_bytes, self.state.work = [], [], held_bytes, 0
+        self.clock_ms = clock_ms
+        self.wall_ms = wall_ms
+        self.lag_ms = lag_ms
+        self.replies = []
+        self.greeted = []
+        self.reply_bytes = held_bytes
+        self.state.work = 0
         self.deliveries, self.last_deliveries = [], self.deliveries
         self.full = False
 
@@ -275,7 +280,8 @@ class TurnContext:
             self._aside_bytes = max(size, ASIDE_BYTES)
             own_bytes = self.disk.room_bytes(pending + self._aside_bytes) - pending
             least = self.cluster_room.least(size, own_bytes, self.now_ms)
-            (self.room_bytes, self.full_node), self._room_ms = least, self.now_ms
+            (self.room_bytes, self.full_node) = least
+            self._room_ms = self.now_ms
         if size > self.room_bytes:
             self.full = True
             of_node = f" of node {self.full_node}" if self.raft.peers else ""

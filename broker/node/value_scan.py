@@ -24,7 +24,8 @@ class ValueScan:
 
     def due(self, now_ms: int) -> Iterator[cmd.FreeValue]:
         """Yield the commands that delete the next few values."""
-        values, freed = self._state.values, 0
+        values = self._state.values
+        freed = 0
         if not values.to_check and now_ms >= self._scan_ms:
             self._scan_ms = now_ms + SCAN_MS + len(values.unheld)  # Many values are checked less often.
             values.to_check = dict(values.unheld)
@@ -36,7 +37,8 @@ class ValueScan:
                     return
 
     def _is_claimed(self, value: Value, now_ms: int) -> bool:
-        state, expired = self._state, self._state.values.expired
+        state = self._state
+        expired = self._state.values.expired
         for session in value.sessions:
             is_lingering = value.stored == value.size and now_ms < expired.get(session, -LINGER_MS) + LINGER_MS
             if session in state.sessions or is_lingering:

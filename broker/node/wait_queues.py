@@ -106,7 +106,9 @@ class WaitQueues:
     def _drop_stale(self) -> None:
         """Purge answered requests, which would otherwise stay until their deadline or behind a long-waiting request."""
         self._stale = 0
-        queues, self._queues, self._lines = self._queues, {}, {}
+        queues = self._queues
+        self._queues = {}
+        self._lines = {}
         for key, queue in queues.items():
             if left := [waiter for waiter in queue if not waiter.gone]:
                 self._queue_of(key).extend(left)

@@ -54,7 +54,9 @@ def _verify(txn: Any, dbs: dict[bytes, Any], journaled: dict[int, bytes], expect
     raw = txn.get(b"meta", db=dbs[b"state"])
     meta = {} if raw is None else msgpack.unpackb(unseal(b"meta", raw, "state"))
     first, _, _, newest, *_ = meta.get("audit", (None, None, None, ""))
-    verifier, records, start = Verifier(first), txn.cursor(dbs[b"cells"]), AUDIT
+    verifier = Verifier(first)
+    records = txn.cursor(dbs[b"cells"])
+    start = AUDIT
     while rows := read(records, "cells", start, AUDIT + END, READ_MAX, False):
         for _, packed in rows:
             verifier.add(Record(*msgpack.unpackb(packed)).line)

@@ -126,7 +126,8 @@ def _copy(data: Path, target: Path, journal: bytes | None) -> None:
                 (target / "data.mdb").unlink(missing_ok=True)
     size = (target / "data.mdb").stat().st_size
     with lmdb.open(str(target), map_size=size + MAP_SLACK_BYTES, max_dbs=16, mode=0o600) as env:
-        state, log = env.open_db(b"state"), env.open_db(b"log")
+        state = env.open_db(b"state")
+        log = env.open_db(b"log")
         with env.begin(write=True) as txn:
             # If the journal is missing, the copy still refers to it, and the caller's check of the copy reports that.
             with suppress(JournalMissing):

@@ -84,14 +84,16 @@ class _Scan:
             damaged: list[Damaged] = []
             for table in [table for table in TABLES if table != b"log"]:
                 for key, raw in txn.cursor(self._dbs[table]):
-                    rows, size = rows + 1, size + len(key) + len(raw)
+                    rows = rows + 1
+                    size = size + len(key) + len(raw)
                     try:
                         self._check_row(table, key, raw)
                     except CorruptRow as error:
                         damaged.append(Damaged(table.decode(), None, None, None, None, None, str(error)))
             entries = 0
             for key, raw in chain(txn.cursor(self._dbs[b"log"]), self._journaled(txn, folder)):
-                entries, size = entries + 1, size + len(key) + len(raw)
+                entries = entries + 1
+                size = size + len(key) + len(raw)
                 try:
                     check(b"log", key, raw)
                 except CorruptEntry as error:

@@ -24,7 +24,8 @@ def compact(data: Path) -> tuple[int, int]:
     next start deletes an unfinished copy. Raises StartError, for example if a broker is using the directory.
     """
     check_data(data)
-    file, copy = data / DATA, data / INCOMING
+    file = data / DATA
+    copy = data / INCOMING
     is_study = ValueFiles.of(data) is not None
     with FolderLock(data):
         check_readable(data)

@@ -191,7 +191,8 @@ class Reader:
                     yield {"notice": other, "body": tried.value}  # It says which recipients already have the notice.
                 yield {"notice": key, "body": row.value}
             elif key.startswith(WATCHES) and (fields := unpack(row.value)).pop("id") in names:
-                queue, owner = self.state.queues[fields.pop("queue")], key.split("/")[1]
+                queue = self.state.queues[fields.pop("queue")]
+                owner = key.split("/")[1]
                 if "dead" in fields:  # The new queue counts its dead jobs from 0.
                     fields["dead"] -= queue.groups[""].dead
                 yield {"watch": queue.name, "user": self._user(int(owner)) if owner.isdecimal() else None, **fields}
@@ -235,7 +236,8 @@ class Reader:
             key=itemgetter(0),
         )
         batches = sorted(first for (first,) in queue.waiting_batches.values)
-        at, defaults = queue.first_known(), DefaultTasks(self.state, queue)
+        at = queue.first_known()
+        defaults = DefaultTasks(self.state, queue)
         for first, part in parts:
             yield from self._forgotten(queue, at, first)
             if isinstance(part, Outcome):
@@ -250,10 +252,11 @@ class Reader:
             yield {"acked": f"{queue.name}/{first}", "count": end - first}
         for record in queue.job_records.all():
             yield self._history(queue, record)
-            for name in record.saved.names if record.saved is not None else ():
-                value = self.state.saved_value(queue, record.first, name)
-                if record.saved is not None and value is not None:
-                    yield {"saved": f"{queue.name}/{record.saved.first}", "name": name, "body": value}
+            if record.saved is not None:
+                for name in record.saved.names:
+                    value = self.state.saved_value(queue, record.first, name)
+                    if record.saved is not None and value is not None:
+                        yield {"saved": f"{queue.name}/{record.saved.first}", "name": name, "body": value}
         for id, known in queue.message_ids.all():
             yield {"id": id, "job": f"{queue.name}/{known.offset}", "until_ms": self.at(known.until_ms)}
 
@@ -298,10 +301,8 @@ class Reader:
         """
         due_ms = item.due_ms
         for extent, first, end in queue.extents.between(item.first, item.end):
-            after, gone = (
-                (extent.properties or {}).get("after", ()),
-                self.state.queues.deleted_parents(extent.properties),
-            )
+            after = (extent.properties or {}).get("after", ())
+            gone = self.state.queues.deleted_parents(extent.properties)
             wait = _non_empty(incarnations=(extent.properties or {}).get(INCARNATIONS))
             if item.due_ms == AWAITING_PARENTS:
                 batch = queue.waiting_batches.values[(batches[bisect_right(batches, first) - 1],)]
@@ -332,7 +333,8 @@ class Reader:
         return self.at(stamp_ms) if stamp_ms > self.now_ms else 0
 
     def _messages(self, queue: Queue, extent: Extent, start: int, end: int) -> Iterator[Record]:
-        properties, by = extent.properties or {}, start - extent.first
+        properties = extent.properties or {}
+        by = start - extent.first
         bodies, headers = self.payloads.messages(extent.entry_index, extent.start + by, end - start)
         ids = properties.get("ids", ())
         shared = _non_empty(
@@ -340,7 +342,8 @@ class Reader:
             options={name: value for name, value in properties.items() if name not in NOT_ASKED},
             on_failure=properties.get("on_failure"),
         )  # fmt: skip
-        until, by_whom = start, dict[str, Any]()
+        until = start
+        by_whom = dict[str, Any]()
         for at, body in enumerate(bodies):
             if start + at >= until:
                 by_whom, until = self._submitter(queue, start + at, end)
@@ -386,7 +389,12 @@ class Reader:
         )  # fmt: skip
         for first, stop, origin in self._runs(queue, outcome.first, outcome.first + outcome.count):
             part = outcome.part(first, stop)
-            count = 0 if part.start < 0 else part.count if part.each else 1
+            if part.start < 0:
+                count = 0
+            elif part.each:
+                count = part.count
+            else:
+                count = 1
             bodies = self.payloads.messages(part.entry_index, part.start, count)[0] if count else []
             if part.each and bodies:
                 for at, body, header in zip(
@@ -410,7 +418,9 @@ class Reader:
 
     def _history(self, queue: Queue, record: Any) -> Record:
         """Convert a `JobRecord` (failures, progress, log lines) to an export record, whose body is the last error."""
-        at, progress, start = self.at, record.progress, record.start
+        at = self.at
+        progress = record.progress
+        start = record.start
         failures = [[at(it.at_ms), at(it.leased_ms), *it[2:]] for it in record.failures]
         return {
             "history": f"{queue.name}/{record.first}",
@@ -442,11 +452,12 @@ class Reader:
     def _answers(self) -> Iterator[Record]:
         """Yield the export records of the replies that are stored for requests with an idempotency key (`once`)."""
         table = self.state.tables.get(ONCE)
-        for key, row in table.scan("", "") if table is not None else ():
-            user_id, _, id = key.partition("/")
-            user = self._user(int(user_id))
-            if not row.is_over(self.now_ms) and (user is not None or user_id == "0"):
-                yield {"once": id, "until_ms": self.at(row.expires_ms), **_non_empty(user=user), "body": row.value}
+        if table is not None:
+            for key, row in table.scan("", ""):
+                user_id, _, id = key.partition("/")
+                user = self._user(int(user_id))
+                if not row.is_over(self.now_ms) and (user is not None or user_id == "0"):
+                    yield {"once": id, "until_ms": self.at(row.expires_ms), **_non_empty(user=user), "body": row.value}
 
     def _schedules(self) -> Iterator[Record]:
         for name, schedule in sorted(self.state.schedules.by_name.items()):

@@ -97,8 +97,10 @@ class LogEnd:
         self.members = first_members([peer.id for peer in peers], config.node.id, joins=False)
         self.addresses: Addresses = tuple((peer.id, *peer.address) for peer in peers)
         if saved.consensus is not None and saved.meta is not None:
-            consensus, meta = unpack_consensus(saved.consensus), msgpack.unpackb(saved.meta, use_list=False)
-            self.index, self.stamp_ms = consensus.floor, meta["stamp_ms"]
+            consensus = unpack_consensus(saved.consensus)
+            meta = msgpack.unpackb(saved.meta, use_list=False)
+            self.index = consensus.floor
+            self.stamp_ms = meta["stamp_ms"]
             self.members = consensus.history[-1][1]
             self.addresses = tuple((node, *address) for node, address in meta["addresses"]) or self.addresses
 

@@ -135,7 +135,8 @@ class _Salvage:
         return None
 
     def _check_alone(self) -> None:
-        me, saved = self._node, self._saved
+        me = self._node
+        saved = self._saved
         nodes = {*self._end.members.everyone} | ({*saved.disks} if saved.meta is None else set())
         if nodes != {me}:
             raise InvalidArgument(
@@ -169,7 +170,8 @@ class _Salvage:
         return file
 
     def _give_up(self, at: float, damaged: list[int], cut: int | None) -> None:
-        end, term = self._end, self._end.term + 1
+        end = self._end
+        term = self._end.term + 1
         when = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(at))
         remark = f"set aside at {when}: {damaged}, and all from {cut} on"
         entry = Entry(end.index + 1, term, end.stamp_ms, 0, 0, DiscardEntries(tuple(damaged)), remark.encode())

@@ -67,7 +67,8 @@ class StoredData:
         self.floor = log_floor(self._txn, self._dbs["state"])
         meta = full_meta(msgpack.unpackb(self.state.get(b"meta", b"\x80")))
         self._journaled = entries_behind(self._txn, self._dbs["state"], self.folder)
-        stamp_ms, cursor = meta.get("stamp_ms", 0), self._txn.cursor(self._dbs["log"])
+        stamp_ms = meta.get("stamp_ms", 0)
+        cursor = self._txn.cursor(self._dbs["log"])
         if last := max(self._journaled, default=INDEX.unpack(cursor.key())[0] if cursor.last() else 0):
             stamp_ms = max(stamp_ms, decode(last, self.raw_entry(last) or b"").stamp_ms)
         # Read the log once now, so that damage is reported with a helpful hint.

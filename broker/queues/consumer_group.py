@@ -213,13 +213,15 @@ class Group:
 
     def _block(self, keys: KeyOrder, extent: Extent, start: int, stop: int) -> bool:
         """If the key of the new message at `start` is in use, set aside the messages with that key from there on."""
-        key, end = extent.key_of(start), start + 1
+        key = extent.key_of(start)
+        end = start + 1
         if key is None or keys.owner_of(key) in (None, start):
             return False
         stop = min(stop, (start | BLOCKED_RUN - 1) + 1)
         while end < stop and extent.key_of(end) == key:
             end += 1
-        item, before = PendingRange(start, end, 0, 0, 0, BLOCKED, NEVER), self.pending.at(start - 1)
+        item = PendingRange(start, end, 0, 0, 0, BLOCKED, NEVER)
+        before = self.pending.at(start - 1)
         if keys.block(key, start, end) and before is not None and before[2:] == item[2:]:
             self.pending.remove(before)
             item = item._replace(first=before.first)
@@ -269,7 +271,8 @@ class Group:
         The last field is None for messages that are not in `pending`. The caller must take the yielded messages before
         it asks for more.
         """
-        pending, kinds = self.pending, self.kinds.numbers if numbers is None else numbers
+        pending = self.pending
+        kinds = self.kinds.numbers if numbers is None else numbers
         if pending.total:
             for priority in pending.priorities():
                 while priority and (item := pending.next_ready(priority, now_ms, kinds)) is not None:

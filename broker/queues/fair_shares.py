@@ -67,10 +67,12 @@ class FairShares:
     def __init__(self, queue: Queue) -> None:
         self.tenants: dict[Key, Tenant] = {}
         self.work = 0
-        self._queue, self._group = queue, queue.groups[""]
+        self._queue = queue
+        self._group = queue.groups[""]
         self._seen = self._group.floor  # Jobs from this offset on have not been examined yet.
         self._has_leases = False  # Whether the leased jobs have been counted.
-        self._level_ms, self._each_ms = 0.0, FIRST_JOB_MS
+        self._level_ms = 0.0
+        self._each_ms = FIRST_JOB_MS
         # Tenants with hints and no leased job are in the heap `_turns`, as (account, number, tenant). Those with leased
         # jobs are in `_busy`, because their accounts grow as time passes.
         self._turns: list[tuple[float, int, Tenant]] = []
@@ -85,7 +87,9 @@ class FairShares:
 
     def catch_up(self, leases: Iterable[Lease], now_ms: int) -> bool:
         """Examine some new jobs, and return whether all have been examined. `leases` may include other queues'."""
-        queue, group, left = self._queue, self._group, SCAN_MAX
+        queue = self._queue
+        group = self._group
+        left = SCAN_MAX
         for start, stop in group.ended.gaps(max(self._seen, group.floor), queue.next):
             for key, first, end in self._keys(start, stop):
                 if left <= 0:
@@ -139,7 +143,8 @@ class FairShares:
         return added
 
     def _hint(self, tenant: Tenant, priority: int, first: int, end: int) -> None:
-        kinds, was_empty = self._group.kinds, not tenant.lanes
+        kinds = self._group.kinds
+        was_empty = not tenant.lanes
         while first < end:
             number = kinds.number_at(first)
             stop = end if len(kinds.names) == 1 else next(kinds.within(first, end, (number,)))[1]
@@ -187,7 +192,8 @@ class FairShares:
             for tenant, first, end in self._known(span.first, span.end):
                 tenant.leased += end - first
                 tenant.since_ms += (end - first) * lease.since_ms
-                tenant.turn, self._busy[tenant.key] = 0, tenant
+                tenant.turn = 0
+                self._busy[tenant.key] = tenant
 
     def note_returned(self, lease: Lease, spans: Sequence[Span], now_ms: int, runs: Sequence[RunFields] | None) -> None:
         """Charge the tenants for jobs that leave a lease. `runs` is None if the consumer has not worked on the jobs.
@@ -229,7 +235,8 @@ class FairShares:
                 # Without this, a stream of new tenants with one job each would keep all others waiting.
                 self._level_ms += (tenant.each_ms or 0) / len(self.tenants)
                 del self.tenants[tenant.key]
-                tenant.turn, tenant.lanes = 0, {}
+                tenant.turn = 0
+                tenant.lanes = {}
                 self._drop_stale_turns()
         if not self.tenants:
             self._delayed = [], []
@@ -263,8 +270,11 @@ class FairShares:
         ]
         heapify(rivals)
         self.work += len(rivals)
-        picks, taken, called = list[Pick](), dict[Key, int](), list[tuple[float, int, Tenant]]()
-        portion, passed = max(1, count // max(1, len(self.tenants))), dict[Key, int]()
+        picks = list[Pick]()
+        taken = dict[Key, int]()
+        called = list[tuple[float, int, Tenant]]()
+        portion = max(1, count // max(1, len(self.tenants)))
+        passed = dict[Key, int]()
         while count > 0 and len(picks) < ranges_max:
             if self._turns and not (rivals and rivals[0][0] < self._turns[0][0]):
                 entry = heappop(self._turns)
@@ -304,7 +314,8 @@ class FairShares:
 
     def _account_ms(self, tenant: Tenant, held: int, now_ms: int) -> float:
         """Return a tenant's used time, plus the expected or elapsed time of the `held` jobs, whichever is longer."""
-        each_ms, elapsed_ms = tenant.each_ms or self._each_ms, tenant.leased * now_ms - tenant.since_ms
+        each_ms = tenant.each_ms or self._each_ms
+        elapsed_ms = tenant.leased * now_ms - tenant.since_ms
         return tenant.used_ms + max(elapsed_ms, tenant.leased * each_ms) + (held - tenant.leased) * each_ms
 
     def has_due(self, now_ms: int) -> bool:
@@ -336,7 +347,12 @@ class FairShares:
             start, stop, item = next(self._group.waiting_between(first, end), (end, end, None))
             is_ready = start < stop and (item is None or self._group.pending.is_ready(item, now_ms))
             # If the hint started with stale jobs, another hint may be next.
-            rest = start if start > first else min(stop, start + count) if is_ready else stop
+            if start > first:
+                rest = start
+            elif is_ready:
+                rest = min(stop, start + count)
+            else:
+                rest = stop
             while hints and hints[0][0] < rest:  # Merge hints that overlap, so that no job is chosen twice.
                 end = max(end, heappop(hints)[1])
             if rest < end:
@@ -371,17 +387,22 @@ class FairShares:
 
     def ahead(self, offset: int) -> tuple[int, bool]:
         """Return how many waiting jobs of the same tenant come before this job, and whether all were counted."""
-        item, count, left = self._group.pending.at(offset), 0, SCAN_MAX
+        item = self._group.pending.at(offset)
+        count = 0
+        left = SCAN_MAX
         own = 0 if item is None else -item.priority
         for (rank, _), hints in self.tenants[self.key_at(offset)].lanes.items():
             counted = 0
-            for first, end in sorted(hints[:SCAN_MAX]) if rank <= own else ():
-                for start, stop, _ in self._group.waiting_between(
-                    max(first, counted), end if rank < own else min(end, offset)
-                ):
-                    count, counted, left = count + stop - start, stop, left - 1
-                    if left <= 0:
-                        return count, False
+            if rank <= own:
+                for first, end in sorted(hints[:SCAN_MAX]):
+                    for start, stop, _ in self._group.waiting_between(
+                        max(first, counted), end if rank < own else min(end, offset)
+                    ):
+                        count = count + stop - start
+                        counted = stop
+                        left = left - 1
+                        if left <= 0:
+                            return count, False
             left = 0 if rank <= own and len(hints) > SCAN_MAX else left
         return count, left > 0
 

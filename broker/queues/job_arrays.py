@@ -153,11 +153,14 @@ class JobArrays:
 
     def sweep(self) -> bool:
         """Remove some of the rows after the queue was deleted, and return whether more remain."""
-        arrays, members = min(STEP_MAX, self.count), min(STEP_MAX, self._member_rows)
+        arrays = min(STEP_MAX, self.count)
+        members = min(STEP_MAX, self._member_rows)
         for rows, count in ((self._arrays, arrays), (self._members, members)):
             if count:
                 rows.sweep(count)
-        self.count, self._member_rows, self.unfinished = self.count - arrays, self._member_rows - members, 0
+        self.count = self.count - arrays
+        self._member_rows = self._member_rows - members
+        self.unfinished = 0
         return bool(self.count or self._member_rows)
 
     def _replace(self, id: int, before: Array | None, array: Array) -> None:

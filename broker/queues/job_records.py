@@ -16,7 +16,11 @@ from ..rows.row_store import Ranges, RowKind, RowStore, fields_of, number
 from .message_ranges import Failure, JobRecord, SavedValues, StoredRun
 
 FAILURES_MAX = 20  # The most failures, and the most runs, that are kept per job. Older ones are dropped.
-NACKED, REJECTED, EXPIRED, INTERRUPTED = "nacked", "rejected", "expired", "interrupted"  # The values of `Failure.how`.
+# The values of `Failure.how`.
+NACKED = "nacked"
+REJECTED = "rejected"
+EXPIRED = "expired"
+INTERRUPTED = "interrupted"
 DROP_MAX = 256  # The most job records that one command deletes. Later `Sweep` commands delete the rest.
 
 
@@ -115,7 +119,8 @@ class JobRecords:
 
         Each value that a job has saved counts as one more record.
         """
-        rows, self.dropped_values = 0, []
+        rows = 0
+        self.dropped_values = []
         while self.to_drop:
             first, end = self.to_drop.pop()
             while first < end and (found := self._next(first, end)) is not None:
@@ -159,7 +164,8 @@ class JobRecords:
 
     def restore(self, packed: Any) -> None:
         """Load the fields that `pack` returned."""
-        self.rows, self.to_drop = packed[0], [(first, end) for first, end in packed[1]]
+        self.rows = packed[0]
+        self.to_drop = [(first, end) for first, end in packed[1]]
         self.has_reruns = len(packed) > 3
         if has_retried(packed):
             self.retried = packed[2]

@@ -133,7 +133,8 @@ class KindIndex:
         """Raise InvalidArgument if new jobs would exceed the number of job kinds allowed per queue or per user."""
         most, user_most = kinds_max(protocol)
         each = {*_each(kinds)}
-        count, own = len(each.difference(self.names)), self.users.count(user) if user else 0
+        count = len(each.difference(self.names))
+        own = self.users.count(user) if user else 0
         if not count or (len(self.names) + count <= most and own + count <= user_most):
             return
         unused = self._unused(unfinished, each)
@@ -170,7 +171,8 @@ class KindIndex:
         for name in new:
             if unused:
                 number = unused.pop()
-                self.names[number], self.users[number] = name, user
+                self.names[number] = name
+                self.users[number] = user
             elif len(self.names) < most:
                 self.names.append(name)
                 self.users.append(user)
@@ -188,7 +190,8 @@ class KindIndex:
         """
         self._numbers.clear()
         self.unfinished = None
-        self.names, self.users = [_each(kinds)[0]], [user]
+        self.names = [_each(kinds)[0]]
+        self.users = [user]
         self.blocks.clear()
 
     def append(self, first: int, count: int, kinds: JobKinds, unfinished: Ranges, user: int, protocol: int) -> None:
@@ -199,8 +202,9 @@ class KindIndex:
         each = _each(kinds)
         known = self._numbers_for(each, unfinished, user, kinds_max(protocol)[0])
         numbers = bytes([known[name] for name in each]) if len(each) > 1 else bytes([known[each[0]]]) * count
-        for at in range(0, count, BLOCK) if any(known.values()) else ():
-            self._write(first + at, numbers[at : at + BLOCK])
+        if any(known.values()):
+            for at in range(0, count, BLOCK):
+                self._write(first + at, numbers[at : at + BLOCK])
         if self.unfinished is not None:
             self.unfinished.update(numbers)
 
@@ -242,7 +246,8 @@ class KindIndex:
         numbers = bytearray()
         for first, end in ranges:
             while first < end:
-                place, stop = first & BLOCK - 1, min(end, (first & -BLOCK) + BLOCK)
+                place = first & BLOCK - 1
+                stop = min(end, (first & -BLOCK) + BLOCK)
                 block = blocks.get((first >> BLOCK_BITS,))
                 numbers += bytes(stop - first) if block is None else block[place : place + stop - first]
                 first = stop
@@ -259,7 +264,8 @@ class KindIndex:
 
         A range that crosses a multiple of BLOCK is split there.
         """
-        blocks, pattern = self.blocks.values, _pattern(tuple(numbers))
+        blocks = self.blocks.values
+        pattern = _pattern(tuple(numbers))
         while first < end:
             start = first & -BLOCK
             stop = min(end, start + BLOCK)
@@ -284,9 +290,10 @@ class KindIndex:
 
     def drop_between(self, first: int, end: int, ended: RangeSet) -> None:
         """Drop the index blocks that have no unfinished message left after [first, end) finished out of order."""
-        for key in range(first >> BLOCK_BITS, (end - 1 >> BLOCK_BITS) + 1) if self.blocks.values else ():
-            if (key,) in self.blocks.values and (ended.end_at(key << BLOCK_BITS) or 0) >= (key + 1) << BLOCK_BITS:
-                self.blocks.pop((key,))
+        if self.blocks.values:
+            for key in range(first >> BLOCK_BITS, (end - 1 >> BLOCK_BITS) + 1):
+                if (key,) in self.blocks.values and (ended.end_at(key << BLOCK_BITS) or 0) >= (key + 1) << BLOCK_BITS:
+                    self.blocks.pop((key,))
 
 
 def kinds_max(protocol: int) -> tuple[int, int]:

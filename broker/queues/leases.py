@@ -91,7 +91,8 @@ class Lease:
         """Yield the parts of `ranges` that the lease does not hold, as (first, count)."""
         spans = self.spans
         for first, count in ranges:
-            end, at = first + count, max(0, bisect_right(spans, first, key=itemgetter(0)) - 1)
+            end = first + count
+            at = max(0, bisect_right(spans, first, key=itemgetter(0)) - 1)
             while first < end:
                 if at < len(spans) and spans[at].first <= first:
                     first = max(first, spans[at].end)

@@ -38,7 +38,9 @@ class OutcomeCounts:
 
     def add(self, outcome: Outcome, sign: int = 1) -> None:
         """Count the jobs of an outcome. Pass `sign=-1` to subtract them when the outcome is forgotten."""
-        first, end, status = outcome.first, outcome.first + outcome.count, outcome.status
+        first = outcome.first
+        end = outcome.first + outcome.count
+        status = outcome.status
         self.totals[status] = self.totals.get(status, 0) + sign * outcome.count
         blocks = self.blocks.setdefault(status, {})
         while first < end:
@@ -184,7 +186,8 @@ class Outcomes:
             yield outcome
             return
         for part in self._kept(outcome):
-            start, stop = max(first, part.first), min(end, part.first + part.count)
+            start = max(first, part.first)
+            stop = min(end, part.first + part.count)
             if start < stop:
                 yield part.part(start, stop)
 
@@ -216,7 +219,8 @@ class Outcomes:
         # Use binary search: the log entries are ordered by time, and none of these jobs finished before the first of
         # them was submitted. Imported outcomes are not ordered by time, but they come before all others, in offset
         # order.
-        before, behind = self.floor, lowest.entry_index
+        before = self.floor
+        behind = lowest.entry_index
         while behind - before > 1:
             middle = (before + behind) // 2
             key, step = next(self._steps.scan(number(middle), limit=1))

@@ -112,7 +112,8 @@ class PendingMessages:
             self.shares.note_pending(item)
 
     def _put(self, item: PendingRange) -> None:
-        first, end = item.first, item.end
+        first = item.first
+        end = item.end
         # Split the range at every multiple of 1024 offsets, because `PendingChunks` stores each such block separately.
         while first < end:
             stop = min(end, ((first >> CHUNK_BITS) + 1) << CHUNK_BITS)
@@ -124,7 +125,9 @@ class PendingMessages:
             first = stop
 
     def _index(self, item: PendingRange) -> None:
-        first, due_ms, lane = item.first, item.due_ms, self._lane_of(item)
+        first = item.first
+        due_ms = item.due_ms
+        lane = self._lane_of(item)
         self._range_count += 1
         self._count(item, item.end - first)
         stale_max = 2 * self._range_count + STALE_MAX
@@ -270,10 +273,11 @@ class PendingMessages:
         self, by_lane: dict[int, TimerQueue], priority: int, now_ms: int, numbers: Numbers
     ) -> PendingRange | None:
         found = None
-        for lane in self._lanes(priority, numbers) if by_lane else ():
-            item = self._next_due(by_lane, lane, now_ms)
-            if item is not None and (found is None or (item.due_ms, item.first) < (found.due_ms, found.first)):
-                found = item
+        if by_lane:
+            for lane in self._lanes(priority, numbers):
+                item = self._next_due(by_lane, lane, now_ms)
+                if item is not None and (found is None or (item.due_ms, item.first) < (found.due_ms, found.first)):
+                    found = item
         return found
 
     def _next_due(self, by_lane: dict[int, TimerQueue], lane: int, now_ms: int) -> PendingRange | None:
@@ -396,9 +400,11 @@ class PendingMessages:
 
         With `only_failed`, count only messages that failed before.
         """
-        count, counts = 0, self._failed_counts if only_failed else self._delayed_counts
+        count = 0
+        counts = self._failed_counts if only_failed else self._delayed_counts
         for (by_lane, present_ms), least_ms in zip(self._clocks(now_ms), (0, MOMENT), strict=True):
-            least, bucket = least_ms >> BUCKET_BITS, present_ms >> BUCKET_BITS
+            least = least_ms >> BUCKET_BITS
+            bucket = present_ms >> BUCKET_BITS
             count += sum(some for number, some in counts.items() if least <= number < bucket)
             if bucket in counts:
                 count += sum(self._due_in(timers, bucket, present_ms, only_failed) for timers in by_lane.values())
@@ -406,7 +412,8 @@ class PendingMessages:
 
     def _due_in(self, timers: TimerQueue, bucket: int, present_ms: int, only_failed: bool) -> int:
         """Count the delayed messages that have become due within the current one-second interval (`bucket`)."""
-        count, seen = 0, set[int]()
+        count = 0
+        seen = set[int]()
         for due_ms, first in timers.due(present_ms):
             item = self._beginning_at(first) if due_ms >> BUCKET_BITS == bucket and first not in seen else None
             if item is not None and item.due_ms == due_ms and (item.failures or not only_failed):

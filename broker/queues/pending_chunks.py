@@ -159,7 +159,8 @@ class PendingChunks:
         cells = changes["cells"]
         for number in sorted(self._changed | self._thinned):
             key = self._prefix + number.to_bytes(NUMBER_BYTES, "big")
-            chunk, removed = self._chunks.get(number), self._removed.get(number)
+            chunk = self._chunks.get(number)
+            removed = self._removed.get(number)
             if removed is not None and number not in self._changed and chunk is not None and _is_full(chunk, removed):
                 cells[key + REMOVED] = bytes(removed)
                 continue

@@ -58,14 +58,16 @@ class RateLimiter:
 
     def allowance(self, rate: tuple[int, int], now_ms: int) -> int:
         """Return how many messages may be delivered now. `rate` is (messages, period_ms)."""
-        messages, period_us = rate[0], rate[1] * US
+        messages = rate[0]
+        period_us = rate[1] * US
         burst_us = max(BURST_US, -(-period_us // messages))
         spare_us = min(burst_us, now_ms * US + burst_us - self.next_us)
         return max(0, spare_us * messages // period_us)
 
     def take(self, rate: tuple[int, int], now_ms: int, count: int) -> None:
         """Record that `count` messages were delivered."""
-        messages, period_us = rate[0], rate[1] * US
+        messages = rate[0]
+        period_us = rate[1] * US
         self.next_us = max(self.next_us, now_ms * US) + -(-count * period_us // messages)
 
     def change(self, old: tuple[int, int] | None, new: tuple[int, int], now_ms: int) -> None:
@@ -76,7 +78,8 @@ class RateLimiter:
 
     def next_ms(self, rate: tuple[int, int]) -> int:
         """Return the time at which one more message may be delivered."""
-        messages, period_us = rate[0], rate[1] * US
+        messages = rate[0]
+        period_us = rate[1] * US
         one_us = -(-period_us // messages)
         return -(-(self.next_us - max(BURST_US, one_us) + one_us) // US)
 

@@ -127,7 +127,11 @@ def _group_row(group: Group, leases: list[Lease]) -> tuple[Any, ...]:
         ],
         [] if group.suspects is None else group.suspects.pack(), group.kinds.names, group.user, kind_users,
     )  # fmt: skip
-    return row if kind_users else row[:-1] if group.user else row[:-2]
+    if kind_users:
+        return row
+    if group.user:
+        return row[:-1]
+    return row[:-2]
 
 
 def unpack_row(raw: bytes) -> QueueRow:
@@ -150,8 +154,13 @@ def stored_row(store: RowStore, queue_id: int) -> QueueRow:
 def queue_of(row: QueueRow, store: RowStore, clock: WallClock) -> Queue:
     """Build a `Queue` from its checkpoint row, without its leases, pending messages and job dependencies."""
     queue = Queue(row.id, row.name, row.kind, Options(**row.options), row.created_ms, store, clock)
-    queue.paused, queue.deleted, queue.next, queue.bytes = row.paused, row.deleted, row.next, row.size
-    queue.dropped, queue.trimmed, queue.has_properties = row.dropped, row.trimmed, row.has_properties
+    queue.paused = row.paused
+    queue.deleted = row.deleted
+    queue.next = row.next
+    queue.bytes = row.size
+    queue.dropped = row.dropped
+    queue.trimmed = row.trimmed
+    queue.has_properties = row.has_properties
     queue.holes = RangeSet.unpack(row.holes)
     queue.rate_limiter.next_us = row.rate_us
     queue.outcomes.restore(row.outcomes)
@@ -160,7 +169,8 @@ def queue_of(row: QueueRow, store: RowStore, clock: WallClock) -> Queue:
     queue.arrays.restore(row.arrays)
     queue.job_records.restore(row.job_records)
     queue.message_ids.count = row.message_ids
-    queue.next_group_id, queue.user = row.next_group_id, row.user
+    queue.next_group_id = row.next_group_id
+    queue.user = row.user
     queue.task_options, queue.set_options = dict(row.task_options), dict(row.set_options)
     for fields in row.groups:
         group = _group_of(GroupRow(*fields), queue)
@@ -171,7 +181,9 @@ def queue_of(row: QueueRow, store: RowStore, clock: WallClock) -> Queue:
 def _group_of(row: GroupRow, queue: Queue) -> Group:
     keys = None if row.keys is None else KeyOrder.unpack(row.keys)
     group = Group(queue.store, queue.id, row.name, row.floor, queue.clock, row.id, keys)
-    group.cursor, group.done, group.dead = row.cursor, row.done, row.dead
+    group.cursor = row.cursor
+    group.done = row.done
+    group.dead = row.dead
     group.ended, group.skipped = RangeSet.unpack(row.ended), RangeSet.unpack(row.skipped)
     group.suspects = Suspects(row.suspects) if row.suspects else None
     group.kinds.names = list(row.kinds)

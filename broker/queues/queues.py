@@ -36,7 +36,10 @@ class IdleQueue:
     __slots__ = ("_rests_until_ms", "id", "kind", "may_have_children", "name", "user")
 
     def __init__(self, row: QueueRow) -> None:
-        self.id, self.name, self.kind, self.user = row.id, row.name, row.kind, row.user
+        self.id = row.id
+        self.name = row.name
+        self.kind = row.kind
+        self.user = row.user
         self.may_have_children = row.kind != TOPIC and row.has_properties
         if self.may_have_children and row.next <= GroupRow(*row.groups[0]).floor:
             counts = row.outcomes[2] if has_counts(row.outcomes) else ()

@@ -49,10 +49,16 @@ class RangeSet:
             self._insert_chunk(0, array("q", (start,)), array("q", (end,)))
             return
         chunk = max(0, bisect_right(self._lows, start) - 1)
-        starts, ends = self._starts[chunk], self._ends[chunk]
+        starts = self._starts[chunk]
+        ends = self._ends[chunk]
         at = bisect_left(starts, start)
         before = ends[at - 1] if at else None
-        behind = starts[at] if at < len(starts) else self._lows[chunk + 1] if chunk + 1 < len(self._lows) else None
+        if at < len(starts):
+            behind = starts[at]
+        elif chunk + 1 < len(self._lows):
+            behind = self._lows[chunk + 1]
+        else:
+            behind = None
         assert before is None or before <= start, "overlaps the range before"
         assert behind is None or end <= behind, "overlaps the range behind"
         if behind == end:
@@ -70,7 +76,8 @@ class RangeSet:
             self._insert_chunk(chunk, array("q", (start,)), array("q", (end,)))
 
     def _insert(self, chunk: int, at: int, start: int, end: int) -> None:
-        starts, ends = self._starts[chunk], self._ends[chunk]
+        starts = self._starts[chunk]
+        ends = self._ends[chunk]
         starts.insert(at, start)
         ends.insert(at, end)
         if at == 0:
@@ -113,7 +120,8 @@ class RangeSet:
 
     def pop_first(self) -> tuple[int, int]:
         """Remove and return the lowest range."""
-        start, end = self._starts[0][0], self._ends[0][0]
+        start = self._starts[0][0]
+        end = self._ends[0][0]
         self._delete(0, 0)
         self.total -= end - start
         return start, end
@@ -132,7 +140,8 @@ class RangeSet:
         """Remove the range [start, end), which must be entirely in the set."""
         chunk = bisect_right(self._lows, start) - 1
         at = bisect_right(self._starts[chunk], start) - 1
-        low, high = self._starts[chunk][at], self._ends[chunk][at]
+        low = self._starts[chunk][at]
+        high = self._ends[chunk][at]
         assert low <= start < end <= high, (low, start, end, high)
         self._delete(chunk, at)
         self.total -= high - low
@@ -186,7 +195,8 @@ class RangeSet:
     def unpack(packed: tuple[bytes, bytes]) -> RangeSet:
         """Rebuild a set from the result of `pack`."""
         made = RangeSet()
-        starts, ends = array("q", packed[0]), array("q", packed[1])
+        starts = array("q", packed[0])
+        ends = array("q", packed[1])
         for at in range(0, len(starts), CHUNK_MAX // 2):
             made._insert_chunk(len(made._lows), starts[at : at + CHUNK_MAX // 2], ends[at : at + CHUNK_MAX // 2])
         made.total = sum(ends) - sum(starts)

@@ -111,7 +111,8 @@ class Submitters:
 
         The returned offset is None if they stay the same up to the end of the queue.
         """
-        firsts, origins = self._firsts, self._origins
+        firsts = self._firsts
+        origins = self._origins
         stop = None
         if not firsts or offset < firsts[0]:
             stop = firsts[0] if firsts else None
@@ -157,17 +158,20 @@ class Submitters:
 
         With `is_forgotten`, which judges a range of offsets, also delete a few of the later records.
         """
-        stored, write = self._cells_on_disk(), self._store.write
+        stored = self._cells_on_disk()
+        write = self._store.write
         if is_forgotten is not None and len(stored) > 2:
             self._sweep(is_forgotten, SWEPT_ROWS * (1 + len(self._firsts) // RUNS_MAX))
         for at in range(0, len(self._firsts), RUNS_MAX):
-            firsts, origins = self._firsts[at : at + RUNS_MAX], self._origins[at : at + RUNS_MAX]
+            firsts = self._firsts[at : at + RUNS_MAX]
+            origins = self._origins[at : at + RUNS_MAX]
             numbers = {origin: number for number, origin in enumerate(dict.fromkeys(origins))}
             steps = [second - first for first, second in pairwise(firsts)]
             packed = steps, [numbers[origin] for origin in origins], [_packed(origin) for origin in numbers]
             write("cells", self._key(firsts[0]), msgpack.packb(packed))
             stored.append(firsts[0])
-        self._firsts, self._origins = [], []
+        self._firsts = []
+        self._origins = []
         if len(stored) > 1:
             # Keep the row that covers the offset `first_known()`.
             gone = max(0, bisect_right(stored, first_known()) - 1)
@@ -177,7 +181,8 @@ class Submitters:
 
     def _sweep(self, is_forgotten: Callable[[int, int], bool], count: int) -> None:
         """Look at the next `count` rows on disk. `save` deletes the first row, and the last row has no end yet."""
-        stored, write = self._cells_on_disk(), self._store.write
+        stored = self._cells_on_disk()
+        write = self._store.write
         at = max(1, bisect_right(stored, self._swept))
         follows_gap = at < len(stored) and self._runs_on_disk(stored[at - 1])[1] == [NOWHERE]
         for _ in range(min(count, len(stored) - 1 - at)):
@@ -187,14 +192,19 @@ class Submitters:
                 continue
             if is_gap:
                 write("cells", self._key(stored[at]), GAP)
-            at, follows_gap = at + 1, is_gap
-        self._swept, self._read = stored[at - 1] if at < len(stored) - 1 else 0, (-1, [], [])
+            at = at + 1
+            follows_gap = is_gap
+        self._swept = stored[at - 1] if at < len(stored) - 1 else 0
+        self._read = (-1, [], [])
 
     def clear(self) -> None:
         """Delete all submitter records, because the queue has no message or outcome left."""
         for first in self._cells_on_disk():
             self._store.write("cells", self._key(first), None)
-        self.latest, self._firsts, self._origins, self._stored = None, [], [], []
+        self.latest = None
+        self._firsts = []
+        self._origins = []
+        self._stored = []
 
 
 NOWHERE = Origin(UNKNOWN, None)

@@ -79,11 +79,14 @@ class ClusterLog:
     def _log_primary(self, primary: int, now_ms: int) -> None:
         gap = f", after {(now_ms - self._lost_ms) / 1000:.3g} s without a primary" if not self._primary else ""
         me = " (this node)" if primary == self._raft.node else ""
-        self._primary, self._term = primary, self._raft.term
+        self._primary = primary
+        self._term = self._raft.term
         logger.info("node %d%s is primary of term %d%s", primary, me, self._term, gap)
 
     def _log_lost(self, now_ms: int) -> None:
-        lost, self._primary, self._lost_ms = self._primary, 0, now_ms
+        lost = self._primary
+        self._primary = 0
+        self._lost_ms = now_ms
         self._warn_ms = now_ms + ELECTIONS * self._raft.timing.election_ms
         pause_ms, end_ms = self._pause
         why = (
@@ -95,7 +98,8 @@ class ClusterLog:
 
     def _warn_no_primary(self, now_ms: int, connected: Collection[int], awaited: Collection[int]) -> None:
         self._warn_ms = now_ms + LOG_INTERVAL_MS
-        raft, for_s = self._raft, (now_ms - self._lost_ms) // 1000
+        raft = self._raft
+        for_s = (now_ms - self._lost_ms) // 1000
         if awaited:
             logger.warning(
                 "the new cluster has waited %d s for node %s, and serves no client until then: start all nodes, and "
@@ -131,7 +135,8 @@ class ClusterLog:
             logger.warning("node %d is unreachable%s: %s", node, where, why)
 
     def _log_members(self) -> None:
-        raft, before = self._raft, self._members
+        raft = self._raft
+        before = self._members
         self._members = members = raft.members
         self._reached = {node: it for node, it in self._reached.items() if node in members.everyone}
         learners = f", learners {_list(members.learners)}" if members.learners else ""

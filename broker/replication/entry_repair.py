@@ -78,7 +78,8 @@ class EntryRepair:
         raw = self.log.sound_entry(request.index) if request.index <= self.raft.log.commit else None
         if raw is None:
             return
-        head, log = (self.raft.term, self.raft.node, request.index), self.raft.log
+        head = (self.raft.term, self.raft.node, request.index)
+        log = self.raft.log
         if thinned_at(decode(request.index, raw)):
             self._copies.append((request.sender, ThinnedCopy(*head, log.commit, log.term_at(log.commit) or 0, raw)))
         else:
@@ -102,7 +103,8 @@ class EntryRepair:
 
     def next_messages(self, now_ms: int) -> list[tuple[int, RepairMessage]]:
         """Return the messages to send now, as (node id, message) pairs."""
-        messages, self._copies = self._copies, []
+        messages = self._copies
+        self._copies = []
         if not self._wanted or now_ms < self._due_ms:
             return messages
         self._due_ms = now_ms + AGAIN_MS
@@ -111,7 +113,8 @@ class EntryRepair:
         if others:
             to = self._asked = others[self._tries % len(others)]
             self._tries += 1
-            term, node = self.raft.term, self.raft.node
+            term = self.raft.term
+            node = self.raft.node
             messages += [(to, RequestEntry(term, node, index)) for index in self._wanted[:REQUESTS_MAX]]
         return messages
 

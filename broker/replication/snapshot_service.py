@@ -140,7 +140,8 @@ class SnapshotService:
         peer_messages: list[tuple[int, SnapshotMessage]] = list(self._acks.items())
         self._acks = {}
         self._check_export(now_ms)
-        export, raft = self._export, self.raft
+        export = self._export
+        raft = self.raft
         for node, sender in self._senders.items():
             assert export is not None
             for number, last, payload in sender.due(now_ms, TURN_BYTES):
@@ -154,13 +155,15 @@ class SnapshotService:
 
     def floor_max(self, now_ms: int) -> int:
         """Return the highest index up to which the log may be deleted. Nodes need the entries after their snapshots."""
-        peers, commit = self.raft.peers, self.raft.log.commit
+        peers = self.raft.peers
+        commit = self.raft.log.commit
         for node, kept in list(self._kept.items()):
             match = peers[node].match if node in peers else 0
             if node in self._senders:
                 kept.progress_ms = now_ms
             elif match > kept.index:
-                kept.index, kept.progress_ms = match, now_ms
+                kept.index = match
+                kept.progress_ms = now_ms
             if match >= commit or now_ms >= kept.progress_ms + CATCH_UP_MS or not self.raft.is_primary:
                 del self._kept[node]
         return min([kept.index for kept in self._kept.values()], default=FOREVER_MS)
@@ -168,7 +171,8 @@ class SnapshotService:
     # -- sending ------------------------------------------------------------------------------------------------------
 
     def _handle_ack(self, ack: SnapshotChunkAck, now_ms: int) -> None:
-        sender, export = self._senders.get(ack.sender), self._export
+        sender = self._senders.get(ack.sender)
+        export = self._export
         if sender is None or export is None or ack.term != self.raft.term:
             return
         if (ack.index, ack.index_term) == (export.index, export.index_term):

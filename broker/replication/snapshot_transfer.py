@@ -231,14 +231,19 @@ class SnapshotReceiver:
 
     def discard(self) -> None:
         """Delete the pieces received so far."""
-        sink, self.sink, self.arrived = self.sink, None, None
-        self._stream, self._age, self._next = (0, 0, 0, 0), (0, 0), 0
+        sink = self.sink
+        self.sink = None
+        self.arrived = None
+        self._stream = (0, 0, 0, 0)
+        self._age = (0, 0)
+        self._next = 0
         if sink is not None:
             sink.discard()
 
     def reject(self, now_ms: int) -> None:
         """Discard a bad snapshot, and ignore it for REJECT_MS."""
-        self._rejected, self._rejected_ms = self._stream, now_ms
+        self._rejected = self._stream
+        self._rejected_ms = now_ms
         self.discard()
 
     def release(self) -> None:
@@ -271,7 +276,9 @@ class SnapshotReceiver:
             known = ", ".join(map(str, self._formats))
             raise BadSnapshot(f"it has disk format {found}, and this node reads {known}: install a newer version on it")
         self.sink = self._open_sink(size)
-        self._stream, self._head, self._age = stream, chunk.checksum, (chunk.term, chunk.index)
+        self._stream = stream
+        self._head = chunk.checksum
+        self._age = (chunk.term, chunk.index)
         self._records, self._digest = 0, chain(b"", chunk.payload)
 
 

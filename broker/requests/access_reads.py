@@ -84,7 +84,10 @@ def list_keys(state: State, args: Args, now_ms: int, payload: PayloadReader, cal
 def audit(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
     """Scan up to `limit` audit records, and return those that match the request's filters, as they are stored."""
     table_of(state)
-    log, user, ops, key = state.audit, args.get("user"), args.get("ops"), args.get("key")
+    log = state.audit
+    user = args.get("user")
+    ops = args.get("ops")
+    key = args.get("key")
     for op in ops or ():
         if op not in OPERATIONS and op not in OTHER_OPS:
             raise InvalidArgument(f"there is no operation {shown(op)}", "`penstock audit list` shows them")

@@ -50,12 +50,15 @@ class Calendar:
         """Return the last due time up to `now_ms`, using binary search. `due_ms` is a known earlier due time."""
         if timing.cron is None:
             return now_ms - (now_ms - timing.first_ms) % timing.every_ms
-        latest_ms, low_s, high_s = due_ms, due_ms // 1000, now_ms // 1000
+        latest_ms = due_ms
+        low_s = due_ms // 1000
+        high_s = now_ms // 1000
         while low_s < high_s:
             middle_s = (low_s + high_s) // 2
             next_ms = self.next_ms(timing, middle_s * 1000)
             if next_ms is not None and next_ms <= now_ms:
-                latest_ms, low_s = next_ms, max(middle_s + 1, next_ms // 1000)
+                latest_ms = next_ms
+                low_s = max(middle_s + 1, next_ms // 1000)
             else:
                 high_s = middle_s
         return latest_ms

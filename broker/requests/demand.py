@@ -26,12 +26,15 @@ def demand(state: State, args: Args, now_ms: int, payload: PayloadReader, caller
 
 def _kinds(state: State, queue: Queue, now_ms: int) -> Iterator[dict[str, Any]]:
     """Yield one row for each kind of job (task and resource needs) in the queue that is leased or ready to run."""
-    group, figures = queue.groups[""], state.job_figures.of(queue.id)
+    group = queue.groups[""]
+    figures = state.job_figures.of(queue.id)
     spans = [(first, end) for lease in state.leases_of(queue) for first, end, _, _ in lease.spans]
     state.work += len(state.leases) + len(spans) + len(group.kinds.names)
-    leased, held = group.kinds.count(spans), group.pending.held_by_kind(now_ms)
+    leased = group.kinds.count(spans)
+    held = group.pending.held_by_kind(now_ms)
     for number, count in sorted(group.unfinished_by_kind(queue.next).items()):
-        name, busy = group.kinds.names[number], leased.get(number, 0)
+        name = group.kinds.names[number]
+        busy = leased.get(number, 0)
         ready = 0 if queue.paused else count - busy - held[number]
         if ready or busy:
             kind = JobKind(None) if isinstance(name, tuple) else kind_of(name)

@@ -18,7 +18,8 @@ DRAINS_MAX: Final = 5_000  # Every checkpoint has all drains.
 def find_drains(state: State, op: str, args: Args) -> list[Drain]:
     """Return the drains that a request adds or removes. Raises NotFound or InvalidArgument."""
     check_protocol(state, "drains pools", DRAIN_PROTOCOL)
-    word, pools = args["pool"], state.pools
+    word = args["pool"]
+    pools = state.pools
     state.work += (len(pools.periods.values) + len(pools.drains)) >> 2
     if op == "pool_resume":
         found = _select(word, sorted(pools.drains))
@@ -53,7 +54,8 @@ def _select(word: str, drains: list[Drain]) -> list[Drain]:
 
 
 def propose_drain(op: str, args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
-    drains, is_drained = find_drains(bounds.state, op, args), op == "pool_drain"
+    drains = find_drains(bounds.state, op, args)
+    is_drained = op == "pool_drain"
     if is_drained and len(bounds.state.pools.drains.union(drains)) > DRAINS_MAX:
         raise LimitReached(f"pools are drained from {DRAINS_MAX} queues already", "resume the hosts that are gone")
     return Proposal(cmd.DrainPools(tuple(map(tuple, drains)), is_drained), NO_PAYLOAD)

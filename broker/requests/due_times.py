@@ -12,7 +12,8 @@ from ..state.state import State
 
 def list_due_bodies(state: State, entry: Entry) -> list[tuple[range, int]]:
     """Return the positions of the entry's bodies that have parents and are not due yet, with their wall-clock times."""
-    command, at = entry.command, 0
+    command = entry.command
+    at = 0
     if isinstance(command, cmd.Transact):
         batches = [cmd.AppendMessages(*fields) for fields in command.sends]
         at = len(command.puts) + sum(count for _, ranges, _ in command.completes for _, count in ranges)

@@ -48,8 +48,10 @@ OF_CODE: Final = {"default": Text(), "modules": Text(DIGESTS_MAX), "number": Int
 def _restore(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
     """Build a `Restore` command. The payload holds the messages, then results and errors, then saved values."""
     check_protocol(bounds.state, "can restore jobs")
-    counts, ended = [row[1] for row in args["messages"]], [cmd.EndedJobs(*row) for row in args["ended"]]
-    details, kept = _details(args, bounds.state), dict(args["kept"])
+    counts = [row[1] for row in args["messages"]]
+    ended = [cmd.EndedJobs(*row) for row in args["ended"]]
+    details = _details(args, bounds.state)
+    kept = dict(args["kept"])
     for some in ended:
         if some.first in kept and (some.status, some.count, some.bodies) != (JobStatus.CANCELLED, 1, 1):
             raise InvalidArgument(f"kept has the finished job {some.first}", "name one cancelled job that has a body")
@@ -73,7 +75,9 @@ def _restore(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
             for own in islice(rest, some.bodies):
                 plain += _of_result(args["queue"], own) if some.status == JobStatus.DONE else [own]
         check_headers([*plain, *rest], None)
-    messages, at, queue = [], 0, bounds.state.queues.get(args["queue"])
+    messages = []
+    at = 0
+    queue = bounds.state.queues.get(args["queue"])
     ranges = sum([len(done) + len(tried) for *_, done, tried in args["groups"]])
     for row, count in zip(args["messages"], counts, strict=True):
         added, properties = row[-2:]
@@ -86,7 +90,8 @@ def _restore(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
         if "tenant" in properties:
             check_protocol(bounds.state, "has tenants", TASKS_PROTOCOL)
         ranges += len((asked or {}).get("after", ()))
-        size, header = sum(map(len, some_bodies[at : at + count])), headers and headers[at : at + count]
+        size = sum(map(len, some_bodies[at : at + count]))
+        header = headers and headers[at : at + count]
         keys, kinds = keys_and_kinds(bounds.state, queue, header)
         messages.append(cmd.StoredMessages._make((*row[:-1], asked, size, keys, kinds)))
         at += count

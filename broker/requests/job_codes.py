@@ -27,7 +27,8 @@ from .proposals import Args
 
 WORK_MAX: Final = 8_000  # The most work that one `job_codes` request may do, in the units of `State.work`.
 OUTCOME_WORK: Final = 4
-_BUNDLE_KEY, _CODE_KEY = packb(BUNDLE), packb(CODE)
+_BUNDLE_KEY = packb(BUNDLE)
+_CODE_KEY = packb(CODE)
 
 
 def job_codes(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
@@ -35,7 +36,8 @@ def job_codes(state: State, args: Args, now_ms: int, payload: PayloadReader, cal
 
     `next` in the reply is the offset from which a further request should continue.
     """
-    end, work_max = args["offset"] + args["count"], state.work + WORK_MAX
+    end = args["offset"] + args["count"]
+    work_max = state.work + WORK_MAX
     codes: Counter[str] = Counter()
     for outcome in job_queue(state, args["queue"]).outcomes.between(args["offset"], end):
         if state.work >= work_max:
@@ -60,14 +62,20 @@ def declared_codes(queue: Queue, outcomes: Iterable[tuple[str, int, int]]) -> di
     It groups the jobs by task and version of the code. Versions that `pool_code` does not know are left out.
     """
     found: dict[tuple[str, str], list[list[int]]] = {}
-    task, start, stop = "", 0, 0  # The jobs [start, stop) are known to have this task.
-    for owner, first, end in outcomes if queue.task_options else ():
-        version = code_of_owner(owner)[0] or ""
-        while first < end and DECLARED_CODE + version in queue.task_options:
-            if not start <= first < stop:
-                origin, until = queue.submitters.run_at(first)
-                task, start, stop = origin.task or "", first, until or max(end, queue.next)
-            found.setdefault((task, version), []).append([first, first := min(stop, end)])
+    # The jobs [start, stop) are known to have this task.
+    task = ""
+    start = 0
+    stop = 0
+    if queue.task_options:
+        for owner, first, end in outcomes:
+            version = code_of_owner(owner)[0] or ""
+            while first < end and DECLARED_CODE + version in queue.task_options:
+                if not start <= first < stop:
+                    origin, until = queue.submitters.run_at(first)
+                    task = origin.task or ""
+                    start = first
+                    stop = until or max(end, queue.next)
+                found.setdefault((task, version), []).append([first, first := min(stop, end)])
     return {"codes": [(*key, ranges) for key, ranges in found.items()]} if found else {}
 
 

@@ -67,7 +67,8 @@ def describe_job(state: State, queue: Queue, offset: int, now_ms: int, payloads:
     info |= jobs.describe(offset)
     if info["status"] == JobStatus.UNKNOWN:
         return info | {"history": [], "runs": []}
-    record, outcome = queue.job_records.at(offset), queue.outcomes.at(offset)
+    record = queue.job_records.at(offset)
+    outcome = queue.outcomes.at(offset)
     info |= {"user": jobs.user(offset), **run_of(jobs, info, outcome, record)}
     info["runs"] = attempts_of(jobs, offset, offset + 1, outcome, record)
     if record is not None:
@@ -152,7 +153,9 @@ def run_of(jobs: Jobs, info: dict[str, Any], outcome: Outcome | None, record: Jo
 
     `info` is the job's description from `Jobs`. All times are log times.
     """
-    queue, offset, status = jobs.queue, info["offset"], info["status"]
+    queue = jobs.queue
+    offset = info["offset"]
+    status = info["status"]
     found: dict[str, Any] = {"task": queue.submitters.run_at(offset)[0].task}
     if outcome is not None:
         found |= {
@@ -228,7 +231,9 @@ def _location_of_letter(state: State, queue: Queue, offset: int, dead_offset: in
 
 def whole_message(state: State, queue: Queue, info: dict[str, Any], payloads: PayloadReader) -> bytes | None:
     """Return a payload with the body and all headers of the job that `info` describes, or None if they are gone."""
-    offset, message, entry_index = info["offset"], None, 0
+    offset = info["offset"]
+    message = None
+    entry_index = 0
     if (place := place_of(payloads, queue, offset, info.get("dead_offset"))) is not None:
         entry_index = place[0].entry_index
         message = next(stored_messages(payloads, entry_index, place[1], 1, None))
@@ -245,11 +250,9 @@ def whole_message(state: State, queue: Queue, info: dict[str, Any], payloads: Pa
 
 def _message(message: Message) -> dict[str, Any]:
     """Return the job details that come from the message's body, headers and properties."""
-    body, header, properties = (
-        message.body,
-        unpackb(message.headers, strict_map_key=False) or {},
-        message.properties or {},
-    )
+    body = message.body
+    header = unpackb(message.headers, strict_map_key=False) or {}
+    properties = message.properties or {}
     header.pop(SCHEDULED, None)  # Clients before 0.10.0 would show it as a header of the user.
     return {
         "parents": client_header(header, AFTER) or [], "key": client_header(header, KEY),
@@ -281,9 +284,10 @@ def _history(info: dict[str, Any], record: JobRecord | None) -> list[dict[str, A
     if info["submitted_ms"]:
         by = {"by": info["submitter"]} if info["submitter"] else {}
         history.append({"at_ms": info["submitted_ms"], "what": "submitted", **by})
-    for failure in record.failures if record is not None else ():
-        tried = add_attempt(failure.attempt, failure.owner, failure.leased_ms)
-        history.append({"at_ms": failure.at_ms, "what": failure.how, **tried, "reason": failure.reason})
+    if record is not None:
+        for failure in record.failures:
+            tried = add_attempt(failure.attempt, failure.owner, failure.leased_ms)
+            history.append({"at_ms": failure.at_ms, "what": failure.how, **tried, "reason": failure.reason})
     known = record is not None and record.failures and record.failures[-1].attempt == info["attempt"]
     if info["leased_ms"] and not known:
         add_attempt(info["attempt"], info["owner"], info["leased_ms"])

@@ -94,12 +94,13 @@ def first_untaken(state: State, name: str, ranges: Ranges, consumers: Consumers)
     taken = {number for wanted in consumers.present for number in _numbers(group.kinds, wanted)}
     untaken = tuple(number for number in group.kinds.numbers if number not in taken)
     work_max = state.work + UNTAKEN_WORK
-    for first, count in ranges if consumers.present and untaken else ():
-        for start, stop in group.ended.gaps(max(first, group.floor), min(first + count, queue.next)):
-            state.work += 1 + ((stop - start) >> 12)
-            offset = next((at for at, _ in group.kinds.within(start, stop, untaken) if group.waits(at)), None)
-            if offset is not None or state.work >= work_max:
-                return offset
+    if consumers.present and untaken:
+        for first, count in ranges:
+            for start, stop in group.ended.gaps(max(first, group.floor), min(first + count, queue.next)):
+                state.work += 1 + ((stop - start) >> 12)
+                offset = next((at for at, _ in group.kinds.within(start, stop, untaken) if group.waits(at)), None)
+                if offset is not None or state.work >= work_max:
+                    return offset
     return None
 
 
@@ -141,10 +142,12 @@ def _waiting(state: State, queue: Queue, jobs: Jobs, offset: int, consumers: Con
     yield from held_back
     yield from (_reason("pool_waiting", text) for text in consumers.waiting[:NAMED_MAX])
     kinds = queue.groups[""].kinds
-    present, kind = consumers.present, kinds.between(offset, offset + 1)
+    present = consumers.present
+    kind = kinds.between(offset, offset + 1)
     takers = [wanted for wanted in present if wanted.accepts(kind)]
     if consumers.drained and not takers:
-        hosts, first = _some_of(iter(consumers.drained)), consumers.drained[0]
+        hosts = _some_of(iter(consumers.drained))
+        first = consumers.drained[0]
         yield _reason("drained", f"the pools on {hosts} are drained: `penstock pool resume {first}` ends that")
         return
     if consumers.other_host:
@@ -183,12 +186,15 @@ def _turn(
     state: State, queue: Queue, offset: int, now_ms: int, may_read: bool, may_run: bool
 ) -> Iterator[dict[str, Any]]:
     """Yield what comes before a ready job in a fair queue."""
-    who, shares = queue.options.fair_by, shares_of(state, queue, now_ms)
+    who = queue.options.fair_by
+    shares = shares_of(state, queue, now_ms)
     if shares is None:
         yield _reason("turn", f"{who}s take turns, and the broker is still counting their jobs")
         return
-    key, most = shares.key_at(offset), queue.options.max_leased_per_tenant
-    before, (ahead, all_seen) = shares.before(key, now_ms), shares.ahead(offset)
+    key = shares.key_at(offset)
+    most = queue.options.max_leased_per_tenant
+    before = shares.before(key, now_ms)
+    (ahead, all_seen) = shares.ahead(offset)
     if is_limited := most is not None and shares.tenants[key].leased >= most:
         yield _reason("max_leased", f"its {who} has reached max_leased_per_tenant, which is {most}")
     if before:
@@ -205,7 +211,8 @@ def _no_taker(name: str, kind: JobKinds, present: AbstractSet[Wanted]) -> str:
     """Return the explanation for a job whose task no consumer accepts."""
     tasks = {task for wanted in present for task in wanted.tasks or ()}
     known = sorted("jobs without a task" if task is None else f"{task!r}" for task in tasks)
-    job, advice = "names no task", "submit it again with the name of its task"
+    job = "names no task"
+    advice = "submit it again with the name of its task"
     if (task := _kind_of(kind).task) is not None:
         # A pool does not ask for tasks that need more ranks than it has, so a running pool may have the task after all.
         job = f"names the task {task!r}"
@@ -223,7 +230,8 @@ def _no_taker(name: str, kind: JobKinds, present: AbstractSet[Wanted]) -> str:
 def _no_room(name: str, kind: JobKinds, rooms: Sequence[Room]) -> str:
     """Explain that a job fits no consumer. `rooms` gives the resources of the consumers that accept its task."""
     _, needs, time_ms = _kind_of(kind)
-    needed, missing = [], []
+    needed = []
+    missing = []
     for need, (words, more), all_have in zip((*needs, time_ms), IN_WORDS, zip(*rooms, strict=True), strict=True):
         if not need:
             continue
@@ -245,7 +253,8 @@ def _kind_of(kind: JobKinds) -> JobKind:
 
 def _held_back(state: State, queue: Queue, offset: int, now_ms: int, consumers: Consumers) -> Iterator[dict[str, Any]]:
     """Yield the reasons that block this job or its whole queue."""
-    group, options = queue.groups[""], queue.options
+    group = queue.groups[""]
+    options = queue.options
     item = group.pending.at(offset)
     if item is not None and item.due_ms == AWAITING_PARENTS:
         yield _reason("parents", f"it waits for {_some_of(_parents(state, queue, offset))}")

@@ -89,13 +89,17 @@ def outcomes(
     `args` is updated in place, so that a waiting request does not repeat its work.
     """
     queue = job_queue(state, args["queue"])
-    after, limit, size_max = args["after"], args["limit"], min(args["bytes"], ANSWER_BYTES)
+    after = args["after"]
+    limit = args["limit"]
+    size_max = min(args["bytes"], ANSWER_BYTES)
     if "jobs" in args:
         wanted = args["jobs"] = _ranges_in(args["jobs"])
         after = after or queue.outcomes.before(wanted.start)
         # Stop once all requested jobs have been found, instead of scanning all later outcomes.
         limit = min(limit, max(1, wanted.total))
-    user, read_max, passed = only_of(caller, queue.name), state.work + READ_WORK, 0
+    user = only_of(caller, queue.name)
+    read_max = state.work + READ_WORK
+    passed = 0
     rows: list[list[Any]] = []
     parts: list[Part] = []
     sent: list[Outcome] = []

@@ -35,17 +35,20 @@ def job_status(state: State, args: Args, now_ms: int, payload: PayloadReader, ca
     state.work += 2 * len(offsets)
     known = sorted({*offsets} - {-1}, key=queue.outcomes.step_of)  # -1 is never the offset of a job.
     found = {offset: _listed(jobs.describe(offset)) for offset in [*known, -1]}
-    for offset in known if "term_ms" in args else ():
-        if (is_later := jobs.is_later(offset, args["term_ms"])) is not None:
-            found[offset]["is_later"] = is_later
+    if "term_ms" in args:
+        for offset in known:
+            if (is_later := jobs.is_later(offset, args["term_ms"])) is not None:
+                found[offset]["is_later"] = is_later
     reruns = {"has_reruns": True} if queue.job_records.has_reruns else {}
     return ReadResult({"jobs": [found[offset] for offset in offsets], **reruns})
 
 
 def job_ranges(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
     """Return the statuses of consecutive jobs as ranges. `next` in the reply is the offset to continue from."""
-    jobs, end = Jobs(state, job_queue(state, args["queue"]), now_ms), args["offset"] + args["count"]
-    work_max, at = state.work + RANGES_WORK, args["offset"]
+    jobs = Jobs(state, job_queue(state, args["queue"]), now_ms)
+    end = args["offset"] + args["count"]
+    work_max = state.work + RANGES_WORK
+    at = args["offset"]
     ranges: list[list[Any]] = []
     for first, stop, status, is_kept in _stretches(jobs, at, end):
         state.work += 1
@@ -65,12 +68,14 @@ def _stretches(jobs: Jobs, first: int, end: int) -> Iterator[Stretch]:
     Adjacent ranges may have the same status.
     """
     known = min(end, jobs.queue.next)
-    for start, stop, status, _ in jobs.live(first, known) if first < known else ():
-        start, stop = max(first, start), min(stop, known)
-        if start < stop:
-            yield from _ended(jobs, first, start)
-            yield start, stop, status, False
-            first = stop
+    if first < known:
+        for start, stop, status, _ in jobs.live(first, known):
+            start = max(first, start)
+            stop = min(stop, known)
+            if start < stop:
+                yield from _ended(jobs, first, start)
+                yield start, stop, status, False
+                first = stop
     yield from _ended(jobs, first, known)
     if (first := max(first, known)) < end:
         yield first, end, JobStatus.UNKNOWN, False
@@ -81,10 +86,12 @@ def _ended(jobs: Jobs, first: int, end: int) -> Iterator[Stretch]:
 
     If the counts show that all jobs in a block of BLOCK offsets have the same status, their outcomes are not read.
     """
-    queue, group = jobs.queue, jobs.group
+    queue = jobs.queue
+    group = jobs.group
     while first < end:
         block = first // BLOCK
-        start, stop = block * BLOCK, (block + 1) * BLOCK
+        start = block * BLOCK
+        stop = (block + 1) * BLOCK
         there = min(stop, queue.next)
         status = queue.outcomes.common_status(block, there - start - group.unfinished_between(start, there))
         stop = min(stop, end)
@@ -114,7 +121,8 @@ def find_jobs(state: State, args: Args, now_ms: int, payload: PayloadReader, cal
     queue = job_queue(state, args["queue"])
     if (age_ms := args.get("reuse_ms")) is not None:
         return ReadResult(find_reusable(state, queue, args["ids"], age_ms, now_ms, payload, caller))
-    offsets, user = [holder_of(state, queue, id) for id in args["ids"]], only_of(caller, queue.name)
+    offsets = [holder_of(state, queue, id) for id in args["ids"]]
+    user = only_of(caller, queue.name)
     if user is not None:
         # Sort the offsets, because adjacent jobs are read from disk together.
         known = sorted({at for at in offsets if at is not None})
@@ -132,7 +140,8 @@ def job_info(state: State, args: Args, now_ms: int, payload: PayloadReader, call
 
 
 def saved_value(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
-    queue, offset = job_queue(state, args["queue"]), args["offset"]
+    queue = job_queue(state, args["queue"])
+    offset = args["offset"]
     if offset >= queue.next:
         raise NotFound(f"job {queue.name}/{offset} does not exist", "look at the list of jobs for its id")
     row = state.saved_row(queue, offset, args["name"])

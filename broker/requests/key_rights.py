@@ -17,7 +17,8 @@ from .proposals import Args
 
 def check_keys(state: State, caller: Caller, op: str, args: Args) -> None:
     """Check a request about keys. Users may manage their own keys, and only admins may manage other users' keys."""
-    access, kind = state.access, args.get("kind")
+    access = state.access
+    kind = args.get("kind")
     known = access.keys.get(args.get("public", b""))
     if op == "key_add" and kind == TOKEN and not args.get("name"):
         raise InvalidArgument("the token has no name", "give one: it is needed to revoke the token")
@@ -81,7 +82,8 @@ def issued(caller: Caller, args: Args) -> Args:
     """
     if caller.kind != TOKEN or caller.is_admin:
         return {}
-    scope, expires_ms = args.get("scope"), args.get("expires_ms", caller.expires_ms)
+    scope = args.get("scope")
+    expires_ms = args.get("expires_ms", caller.expires_ms)
     if caller.scope is not None:
         own = [*map(str, caller.scope)]
         scope = own if scope is None else scope

@@ -59,13 +59,14 @@ def _follow_retries(state: State, queue: Queue, first: int, end: int) -> Iterato
         if distance := _distance_to_retry(queue, record):
             waiting.append((start + distance, stop + distance, moved + distance))
             continue
-        for outcome in queue.outcomes.between(start, stop) if moved else ():
-            if outcome.status == JobStatus.CANCELLED and outcome.reason == CANCELLED:
-                yield from [(start, outcome.first)] if start < outcome.first else ()
-                start = outcome.first + outcome.count
-                for at in range(outcome.first, start):
-                    state.work += 1
-                    yield (chosen := _find_last_success(queue, at - moved, at)), chosen + 1
+        if moved:
+            for outcome in queue.outcomes.between(start, stop):
+                if outcome.status == JobStatus.CANCELLED and outcome.reason == CANCELLED:
+                    yield from [(start, outcome.first)] if start < outcome.first else ()
+                    start = outcome.first + outcome.count
+                    for at in range(outcome.first, start):
+                        state.work += 1
+                        yield (chosen := _find_last_success(queue, at - moved, at)), chosen + 1
         yield from [(start, stop)] if start < stop else ()
 
 

@@ -36,17 +36,20 @@ def cluster_info(
     `refusals` gives the reasons why some nodes cannot be connected. `rooms` gives each node's free space for new
     messages.
     """
-    log, members = raft.log, raft.members
+    log = raft.log
+    members = raft.members
     rows = []
     for node in members.everyone:
         peer = raft.peers.get(node) if raft.is_primary else None
         address = state.addresses.get(node, NO_ADDRESS)
         match = heard_ms = None
         if raft.is_primary and node == raft.node:
-            match, heard_ms = log.last, 0
+            match = log.last
+            heard_ms = 0
         elif peer is not None:
             # If a node has not replied in this term, its progress is unknown. Reporting 0 would be wrong.
-            match, heard_ms = peer.match if peer.round else None, _since_ms(peer.heard_ms, now_ms)
+            match = peer.match if peer.round else None
+            heard_ms = _since_ms(peer.heard_ms, now_ms)
         rows.append(
             {
                 "node": node,

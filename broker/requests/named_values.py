@@ -46,11 +46,15 @@ UNHELD_MAX: Final = 200_000  # The most values without a holder, whose ids are k
 
 def put(args: Args, payload: bytes | None, bounds: Bounds, room_bytes: int, has_files: bool) -> Proposal:
     """Build the command for `value_put`. `room_bytes` is the free storage, and `has_files` means a private broker."""
-    state, id, size, start = bounds.state, args["id"], args["size"], args["start"]
+    state = bounds.state
+    id = args["id"]
+    size = args["size"]
+    start = args["start"]
     check_protocol(state, "stores large values", RESULTS_PROTOCOL)
     check_id(id)
     known = state.values.get(id)
-    stored, is_file = 0 if known is None else known.stored, has_files and id.startswith(f"{FILES}/")
+    stored = 0 if known is None else known.stored
+    is_file = has_files and id.startswith(f"{FILES}/")
     if known is None and len(state.values.unheld) >= UNHELD_MAX:
         raise LimitReached(f"{UNHELD_MAX} large values belong to no job", "submit or release some", retryable=True)
     if size > bounds.max_value and not is_file:
@@ -70,7 +74,8 @@ def put(args: Args, payload: bytes | None, bounds: Bounds, room_bytes: int, has_
             f"the part has the bytes {start} to {end} of {size}", f"send parts of at most {PART_BYTES} bytes, in order"
         )
     if start < stored:  # Another client of this user is writing the same value.
-        raw, start = pack_payload([part[stored - start :]]) if end > stored else NO_PAYLOAD, stored
+        raw = pack_payload([part[stored - start :]]) if end > stored else NO_PAYLOAD
+        start = stored
     return Proposal(cmd.PutValue(id, size, start, end, *claim), raw)
 
 
@@ -78,7 +83,8 @@ def _job_of(state: State, args: Args) -> tuple[int, int, int] | None:
     """Return the claim of the job that writes a value, or None if the session claims it."""
     if "job" not in args:
         return None
-    queue, (offset, lease) = job_queue(state, args["queue"]), args["job"]
+    queue = job_queue(state, args["queue"])
+    (offset, lease) = args["job"]
     if offset >= queue.next or queue.groups[""].has_ended(offset):
         raise LeaseLost(f"job {queue.name}/{offset} has finished", "it was cancelled, or another consumer has run it")
     if queue.extents.at(offset).entry_index > lease:
@@ -96,7 +102,8 @@ def with_values(op: str, proposal: Proposal, bounds: Bounds, caller: Caller | No
 
     Raises InvalidArgument, NotFound, PermissionDenied or TooLarge.
     """
-    state, (some, headers) = bounds.state, unpack_payload(proposal.payload)
+    state = bounds.state
+    (some, headers) = unpack_payload(proposal.payload)
     refs = [ref for body in filter(is_stub, some) for ref in _checked_refs(body, bounds, op == "restore")]
     listed = {it[VALUES]: None for it in headers or () if it and type(it.get(VALUES)) is str}
     sizes: dict[str, int | None] = {id: None for text in listed for id in text.split()}
@@ -104,7 +111,8 @@ def with_values(op: str, proposal: Proposal, bounds: Bounds, caller: Caller | No
         raise TooLarge(f"the request names {len(sizes) + len(refs)} large values", f"name at most {NAMED_MAX}")
     if caller is not None and op != "job_rerun":  # The broker itself has copied those jobs, whose owner it has checked.
         check_owner(caller, [*sizes, *(ref.id for ref in refs)])
-    found, new_bytes = dict[str, None](), 0
+    found = dict[str, None]()
+    new_bytes = 0
     for id, size in (*sizes.items(), *refs):
         check_id(id)
         value = state.values.get(id)
@@ -133,7 +141,8 @@ def _weighed(command: Any, some: Sequence[bytes], headers: Headers, bounds: Boun
             append=tuple(_weighed(cmd.AppendMessages(*command.append), some, headers, bounds, more))
         )
     if isinstance(command, cmd.AppendMessages | cmd.AddSchedule):
-        queue, largest = bounds.state.queues.get(command.queue), max(map(inline_size, some))
+        queue = bounds.state.queues.get(command.queue)
+        largest = max(map(inline_size, some))
         if queue is not None and largest > (most := queue.options.max_message or largest):
             raise TooLarge(
                 f"a body has {largest} bytes, {queue.name} takes at most {most}",
@@ -143,9 +152,11 @@ def _weighed(command: Any, some: Sequence[bytes], headers: Headers, bounds: Boun
     if isinstance(command, cmd.Complete):
         return command._replace(size=command.size + _added(some[: sum([count for _, count in command.ranges])]))
     if isinstance(command, cmd.Restore):
-        messages, at = [], 0
+        messages = []
+        at = 0
         for it in command.messages:
-            own, at = some[at : at + it.count], at + it.count
+            own = some[at : at + it.count]
+            at = at + it.count
             messages.append(it._replace(size=it.size + _added(own), kinds=_kinds(it.kinds, own, bounds)))
         return command._replace(messages=tuple(messages))
     unchanged: Command = command

@@ -30,7 +30,9 @@ LATE_MS: Final = 600_000  # A notice that is still unsent after this time has a 
 def watch(state: State, args: Args, user: int, destinations: Collection[str]) -> Proposal:
     """Build the command that adds or removes a watch. Without `jobs`, the watch is for the dead jobs of the queue."""
     check_protocol(state, "sends notices", TASKS_PROTOCOL)
-    queue, jobs, to = job_queue(state, args["queue"]), args.get("jobs"), args["to"]
+    queue = job_queue(state, args["queue"])
+    jobs = args.get("jobs")
+    to = args["to"]
     prefix = f"{WATCHES}{user if jobs else 'queues'}/"  # Anyone who manages a queue may remove the queue's watch.
     key = f"{prefix}{to}/{hashlib.sha256(packb([queue.id, jobs])).hexdigest()[:32]}"
     table = state.tables.get(NOTICES)
@@ -66,7 +68,8 @@ def listed(
     The node finds the problems itself, because a node without destinations runs no sender that could report them.
     """
     items: list[dict[str, Any]] = []
-    work_max, table = state.work + LIST_WORK, state.tables.get(NOTICES)
+    work_max = state.work + LIST_WORK
+    table = state.tables.get(NOTICES)
     sees_all = caller is None or SEE in caller.on("*")
     for key, row in () if table is None else table.scan("", after):
         state.work += 8 + len(row.value) // 32
@@ -95,7 +98,8 @@ def _watch_item(state: State, key: str, value: Args, caller: Caller | None) -> d
 
 def _notice_item(state: State, value: list[Any], now_ms: int) -> dict[str, Any]:
     id, to, subject, _, written_s = value
-    tried, since_ms = state.tables[NOTICES].stored(TRIED + id), round(1000 * written_s)
+    tried = state.tables[NOTICES].stored(TRIED + id)
+    since_ms = round(1000 * written_s)
     errors = {} if tried is None else unpackb(tried.value)
     problem = "; ".join(f"{who}: {error}" if who else error for who, error in errors.items() if error)
     state.work += len(problem) // 32

@@ -139,7 +139,8 @@ class Overview:
         """
         state = self._state
         state.sort_touched()
-        touched, state.unseen_queues = state.unseen_queues, set()
+        touched = state.unseen_queues
+        state.unseen_queues = set()
         self._list(touched or ())
         self._list([id for id, due_ms in self._due_ms.items() if due_ms <= now_ms])
         # A clock change affects messages that wait for a wall-clock time.

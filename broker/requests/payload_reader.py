@@ -50,8 +50,11 @@ class PayloadReader:
         self, raft: Raft, stored: Callable[[int], bytes], state: State, max_message: int = 0,
         read_file: FileReader | None = None,
     ) -> None:  # fmt: skip
-        self._raft, self._stored, self.state = raft, stored, state
-        self.max_message, self.read_file = max_message, read_file
+        self._raft = raft
+        self._stored = stored
+        self.state = state
+        self.max_message = max_message
+        self.read_file = read_file
         self._bounds: dict[int, Bounds] = {}
         self._weight = 0
         self._entry: Entry | None = None
@@ -122,7 +125,8 @@ class PayloadReader:
         found = self._bounds.get(index)
         if found is None:
             if self._weight > WEIGHT_MAX:
-                self._bounds, self._weight = {}, 0
+                self._bounds = {}
+                self._weight = 0
             self._bounds[index] = found = bounds_of(payload)
             self._weight += found.weight + ENTRY_WEIGHT
             self.state.work += found.weight // 16
@@ -156,7 +160,8 @@ class PayloadReader:
         value = self.state.values.get(id)
         if value is None or value.stored < value.size:
             raise missing(id)
-        found, end = list[bytes](), min(start + count, value.size)
+        found = list[bytes]()
+        end = min(start + count, value.size)
         for stop, index in self.state.values.parts_after(id, start):
             entry = self._raft.log.recent(index)  # A part is read once, so it must not displace the cached payloads.
             (part,), _ = unpack_payload(self._stored(index) if entry is None else entry.payload)
@@ -181,10 +186,12 @@ class PayloadReader:
         most = min(self.max_message, inline_max or self.max_message)
         # Only the values of an entry were checked. Anybody can put a stub into an error, for example.
         held = {id for index in entry_indexes for id in self.state.values.held_by(index).ids}
-        (bodies, headers), left = unpack_payload(payload), most + DELIVERY_BYTES
+        (bodies, headers) = unpack_payload(payload)
+        left = most + DELIVERY_BYTES
         for at, body in enumerate(bodies):
             if is_stub(body) and len(body) != (size := inline_size(body)) <= min(most, left):
-                pieces, left = pieces_of(body), left - size
+                pieces = pieces_of(body)
+                left = left - size
                 with suppress(NotFound):
                     if held.issuperset([ref.id for ref in refs_in(pieces)]):
                         parts = [self.value(it.id, 0, it.size)[1] if isinstance(it, Ref) else it for it in pieces]
@@ -213,9 +220,12 @@ def delivery(
     # only once.
     raws: dict[int, bytes] = {}
     offset_ms = payloads.state.clock.offset_ms
-    left, left_to_read = DELIVERY_BYTES, READ_BYTES
+    left = DELIVERY_BYTES
+    left_to_read = READ_BYTES
     for extent, (start, end, attempt, failures) in pieces:
-        place, entry_index, total = extent.start + start - extent.first, extent.entry_index, extent.total
+        place = extent.start + start - extent.first
+        entry_index = extent.entry_index
+        total = extent.total
         raw = raws.get(entry_index)
         if raw is None:
             if left_to_read <= 0:

@@ -75,9 +75,10 @@ def describe(state: State, args: Args, now_ms: int, payload: PayloadReader, call
     if only_of(caller, queue.name) is None:  # Keys and tenants belong to other users' jobs.
         if queue.options.fair_by is not None:
             info |= tenants_info(state, queue, now_ms)
-        for each in queue.groups.values() if queue.options.ordered_by else ():
-            if each.keys is not None and each.is_jammed(state.protocol >= TASKS_PROTOCOL):
-                info["blocking_key"] = each.keys.busiest()
+        if queue.options.ordered_by:
+            for each in queue.groups.values():
+                if each.keys is not None and each.is_jammed(state.protocol >= TASKS_PROTOCOL):
+                    info["blocking_key"] = each.keys.busiest()
     return ReadResult(info | state.job_figures.of(queue.id).info() if queue.kind == QUEUE else info)
 
 
@@ -111,7 +112,8 @@ def describe_schedule(
 def peek(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
     queue = state.queue(args["name"])
     group = state.group(queue, args["group"])
-    skip, limit = args["skip"], args["limit"]
+    skip = args["skip"]
+    limit = args["limit"]
     found = group.peek(queue.extents, queue.next, now_ms, skip + limit)
     state.work += RANGE_WORK * len(found)
     pieces = _without_first(found, skip)
@@ -144,7 +146,9 @@ def read(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: 
 
     `args` must come from `with_first_offset`.
     """
-    topic, limit, size_max = topic_of(state, args["topic"]), args["messages"], min(args["bytes"], ANSWER_BYTES)
+    topic = topic_of(state, args["topic"])
+    limit = args["messages"]
+    size_max = min(args["bytes"], ANSWER_BYTES)
     first = at = start_offset(topic, OFFSET, args["offset"])
     pieces: list[Piece] = []
     while at < topic.next and limit > 0 and size_max > 0 and len(pieces) < RANGES_MAX:
@@ -166,7 +170,8 @@ def read(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: 
 
 
 def job_status_runs(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
-    jobs, at = Jobs(state, job_queue(state, args["queue"]), now_ms), args["offset"]
+    jobs = Jobs(state, job_queue(state, args["queue"]), now_ms)
+    at = args["offset"]
     found: list[list[Any]] = []
     work_max = state.work + job_search.SEARCH_WORK
     for first, at, status, ms in status_runs(jobs, at, at + args["count"], args["times"]):  # noqa: B020  # behind the last
@@ -180,11 +185,15 @@ def job_status_runs(state: State, args: Args, now_ms: int, payload: PayloadReade
 
 
 def job_parts(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
-    jobs, at, size = Jobs(state, job_queue(state, args["queue"]), now_ms), args["offset"], args["blocks"] * BLOCK
-    end, work_max = min(at + args["count"], jobs.queue.next), state.work + job_search.SEARCH_WORK
+    jobs = Jobs(state, job_queue(state, args["queue"]), now_ms)
+    at = args["offset"]
+    size = args["blocks"] * BLOCK
+    end = min(at + args["count"], jobs.queue.next)
+    work_max = state.work + job_search.SEARCH_WORK
     found: list[tuple[int, int, Counter[str]]] = []
     while at < end and state.work < work_max:
-        stop, counts = min(end, (at // BLOCK + 1) * BLOCK), Counter[str]()
+        stop = min(end, (at // BLOCK + 1) * BLOCK)
+        counts = Counter[str]()
         if stop - at == BLOCK:
             counts = counts_of_block(jobs, at // BLOCK)
         else:

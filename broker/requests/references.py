@@ -25,7 +25,8 @@ def take_incarnations(state: State, request: Request, caller: Caller | None) -> 
 
     Returns the fields to add to the reply to a read, which tell a client the incarnation that it has left open.
     """
-    pairs, asked = request.args.pop(INCARNATIONS), NOTHING
+    pairs = request.args.pop(INCARNATIONS)
+    asked = NOTHING
     if not INCARNATIONS_KIND.fits(pairs):
         raise INCARNATIONS_KIND.wrong(pairs, INCARNATIONS)
     for name, incarnation in pairs:
@@ -61,15 +62,17 @@ def check_read_of_task(state: State, args: dict[str, Any]) -> None:
 
     A worker before 0.6.0 reads parents by their ids alone, and does not say for which job it reads them.
     """
-    queue, first = state.queues.get(args["queue"]), args["offset"]
+    queue = state.queues.get(args["queue"])
+    first = args["offset"]
     if queue is None or not state.children.may_have_orphans(queue):
         return
     end = first + args.get("count", 1)
     for lease in state.leases.values():
         own = state.queues.of(lease)
-        for span in lease.spans if own.has_properties else ():
-            for extent, _, _ in own.extents.between(span.first, span.end):
-                state.work += 1
-                for (name, incarnation), ranges in parents_in(extent.properties).items():
-                    if name == queue.name and any(start < end and first < stop for start, stop in ranges):
-                        check_incarnation(state, "", name, incarnation)
+        if own.has_properties:
+            for span in lease.spans:
+                for extent, _, _ in own.extents.between(span.first, span.end):
+                    state.work += 1
+                    for (name, incarnation), ranges in parents_in(extent.properties).items():
+                        if name == queue.name and any(start < end and first < stop for start, stop in ranges):
+                            check_incarnation(state, "", name, incarnation)

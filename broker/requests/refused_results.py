@@ -35,7 +35,8 @@ class RefusedResults:
 
     def note_value(self, state: State, session: int, offset: int, lease_id: int, is_refused: bool) -> bool:
         """Record whether a job's large result or saved value was refused. Return whether the job now waits for room."""
-        lease, ranges = state.leases.get(lease_id), ((offset, 1),)
+        lease = state.leases.get(lease_id)
+        ranges = ((offset, 1),)
         # A worker has another session than its pool, but the same user.
         if lease is None or state.user_in(lease.session) != state.user_in(session):
             return False

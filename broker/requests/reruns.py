@@ -38,7 +38,8 @@ def rerun(args: Args, bounds: Bounds, payloads: PayloadReader) -> Proposal:
     """
     state = bounds.state
     check_protocol(state, "can run finished jobs again", TASKS_PROTOCOL)
-    queue, first = job_queue(state, args["queue"]), args["offset"]
+    queue = job_queue(state, args["queue"])
+    first = args["offset"]
     bodies: list[bytes] = []
     headers: list[dict[str, Any] | None] = []
     shared: tuple[Any, Any] = None, None

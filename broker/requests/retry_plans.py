@@ -29,11 +29,14 @@ def plan_retry(state: State, args: Args, *_: Any) -> ReadResult:
 
     The list is empty if no job needs that. `forgotten` names a job that would need it, but has lost its outcome.
     """
-    queue, runs, forgotten = job_queue(state, args["queue"]), list[list[int]](), None
+    queue = job_queue(state, args["queue"])
+    runs = list[list[int]]()
+    forgotten = None
     command = cmd.Retry(**args) if "offset" in args else cmd.RetryDead(**args)
     for origin, count, is_stale in _put_parents_first(state, queue, letters_of(state, queue, command)):
         if is_stale and queue.outcomes.at(origin) is None:
-            is_stale, forgotten = False, origin
+            is_stale = False
+            forgotten = origin
         if runs and (runs[-1][0] + runs[-1][1], runs[-1][2]) == (origin, is_stale):
             runs[-1][1] += count
         else:
@@ -48,11 +51,13 @@ def _put_parents_first(state: State, queue: Queue, letters: list[DeadLetters]) -
     for some in letters:
         for extent, first, end in some.queue.extents.between(some.first, some.end):
             state.work += 1
-            kept, origin = extent.properties or {}, some.origin + first - some.first
+            kept = extent.properties or {}
+            origin = some.origin + first - some.first
             parents = tuple(map(tuple, kept.get("after", ())))
             is_stale = not state.queues.deleted_parents(kept) and any(has_changed(*it) for it in parents)
             stale |= dict.fromkeys(range(origin, origin + end - first), parents if is_stale else None)
-    ordered, moved = sorted(stale), set[int]()
+    ordered = sorted(stale)
+    moved = set[int]()
     examined = set[tuple[Range, ...] | None]([None])
     for origin, own in stale.items():
         for name, first, count in () if own in examined else _list_new_parents(state, own or ()):

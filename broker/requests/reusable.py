@@ -42,10 +42,16 @@ def find_reusable(
     if len(ids) > FOUND_MAX:
         raise InvalidArgument(f"ids has {len(ids)} items", f"with reuse_ms, give at most {FOUND_MAX}")
     state.work += len(ids)
-    offsets, group = [holder_of(state, queue, id) for id in ids], queue.groups[""]
+    offsets = [holder_of(state, queue, id) for id in ids]
+    group = queue.groups[""]
     states: dict[int | None, str] = {}
-    with_values, terms, since_ms, work_max = list[int](), list[Any](), now_ms - age_ms, state.work + WORK_MAX
-    outcome, of_outcome, with_inputs = None, Stored.GONE, list[int]()
+    with_values = list[int]()
+    terms = list[Any]()
+    since_ms = now_ms - age_ms
+    work_max = state.work + WORK_MAX
+    outcome = None
+    of_outcome = Stored.GONE
+    with_inputs = list[int]()
     for offset in sorted({at for at in offsets if at is not None}):  # Adjacent jobs usually share one outcome.
         if caller is not None and not is_of(queue, caller.user, offset):
             continue
@@ -84,11 +90,13 @@ def _terms_of(state: State, queue: Queue, offset: int, now_ms: int, payloads: Pa
 
     The index of kinds has rounded values. The exact ones are in the log, which is read only with `payloads`.
     """
-    group, extent = queue.groups[""], queue.extents.at(offset)
+    group = queue.groups[""]
+    extent = queue.extents.at(offset)
     _, needs, limit_ms = kind_of(group.kinds.between(offset, offset + 1) or None)
     if payloads is not None and (limit_ms or needs.memory_bytes):
         (header,) = payloads.messages(extent.entry_index, extent.start + offset - extent.first, 1)[1] or [None]
-        needs, limit_ms = client_header(header, NEEDS) or needs, client_header(header, TIME_LIMIT) or 0
+        needs = client_header(header, NEEDS) or needs
+        limit_ms = client_header(header, TIME_LIMIT) or 0
     item = group.pending.at(offset)
     wait_ms = state.clock.stamp_ms(item.due_ms) - now_ms if item and item.due_ms > 0 and not item.attempt else 0
     own = extent.properties or {}

@@ -46,7 +46,8 @@ class ScheduleRunner:
 
     def add(self, args: Args, payload: bytes | None, bounds: Bounds, now_ms: int) -> Proposal:
         """Build the command for a `schedule_add` request. Raises InvalidArgument."""
-        name, timing = args["name"], self._timing(args, now_ms)
+        name = args["name"]
+        timing = self._timing(args, now_ms)
         for wrong in SINGLE:
             if wrong in args:
                 raise InvalidArgument(
@@ -83,7 +84,8 @@ class ScheduleRunner:
         return Proposal(cmd.PauseSchedule(schedule.name, schedule.paused and not schedule.reason, ""), b"")
 
     def _timing(self, args: Args, now_ms: int) -> Timing:
-        cron, every_ms = args.get("cron"), args.get("every_ms")
+        cron = args.get("cron")
+        every_ms = args.get("every_ms")
         if (cron is None) == (every_ms is None):
             raise InvalidArgument(f"cron is {shown(cron)}, every_ms is {shown(every_ms)}", "give one of them")
         if cron is not None:
@@ -104,7 +106,8 @@ class ScheduleRunner:
 
     def due(self, now_ms: int) -> Iterator[Command]:
         """Yield the commands for schedules that are due. The caller must apply each one before taking the next."""
-        wall_ms, rate = self.state.clock.at(now_ms), (self.rate, 1_000)
+        wall_ms = self.state.clock.at(now_ms)
+        rate = (self.rate, 1_000)
         for _ in range(min(FIRES_MAX, self._limiter.allowance(rate, now_ms))):
             schedule = self.state.schedules.first()
             if schedule is None or schedule.next_ms > wall_ms:
@@ -122,7 +125,8 @@ class ScheduleRunner:
                 yield cmd.PauseSchedule(schedule.name, True, error.message)
 
     def _fire(self, schedule: Schedule, wall_ms: int) -> cmd.FireSchedule:
-        timing, due_ms = schedule.timing, schedule.next_ms
+        timing = schedule.timing
+        due_ms = schedule.next_ms
         if timing.cron is None:
             # Count intervals from the current due time, because a change of the wall clock may have shifted it.
             timing = timing._replace(first_ms=due_ms)

@@ -30,8 +30,11 @@ def job_runs(state: State, args: Args, now_ms: int, payload: PayloadReader, call
 
     `saved` lists the attempts that have saved their work, as (offset, attempt, microseconds until the last save).
     """
-    jobs, at = Jobs(state, job_queue(state, args["queue"]), now_ms), args["offset"]
-    work_max, found, saved = state.work + WORK_MAX, [], list[tuple[int, int, int]]()
+    jobs = Jobs(state, job_queue(state, args["queue"]), now_ms)
+    at = args["offset"]
+    work_max = state.work + WORK_MAX
+    found = []
+    saved = list[tuple[int, int, int]]()
     for first, at, status, outcome, record in _parts(jobs, at, at + args["count"]):  # noqa: B020  # `at` is the end
         found.append(_described(jobs, first, at, status, outcome, record))
         saved += [(first, run.attempt, run.saved_us) for run in (record.runs if record else ()) if run.saved_us]
@@ -57,11 +60,16 @@ def _described(
     jobs: Jobs, first: int, end: int, status: str, outcome: Outcome | None, record: JobRecord | None
 ) -> list[Any]:
     """Return the row of a `job_runs` reply for jobs that have the same status, outcome and record."""
-    queue, attempts = jobs.queue, attempts_of(jobs, first, end, outcome, record)
+    queue = jobs.queue
+    attempts = attempts_of(jobs, first, end, outcome, record)
     submitted_ms = ended_ms = 0
-    reason, again, progress = "", None, None
+    reason = ""
+    again = None
+    progress = None
     if outcome is not None:
-        submitted_ms, ended_ms, reason = outcome.submitted_ms, outcome.stamp_ms, outcome.reason
+        submitted_ms = outcome.submitted_ms
+        ended_ms = outcome.stamp_ms
+        reason = outcome.reason
         is_unmeasured = status != JobStatus.CANCELLED and not (attempts and attempts[-1].attempt == outcome.attempt)
         if is_unmeasured and (run := estimated(jobs, first, end, outcome, record)) is not None:
             attempts.append(Attempt(outcome.attempt, outcome.owner, "failed" if status == "dead" else status, run))
@@ -99,12 +107,16 @@ def pool_history(state: State, args: Args, now_ms: int, payload: PayloadReader, 
 
 def job_arrays(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
     """List the newest ranges of consecutive jobs that one client has submitted, among the jobs that are still known."""
-    jobs, user = Jobs(state, job_queue(state, args["queue"]), now_ms), only_of(caller, args["queue"])
-    queue, work_max = jobs.queue, state.work + WORK_MAX // 4
-    lowest, end = queue.first_known(), queue.next
+    jobs = Jobs(state, job_queue(state, args["queue"]), now_ms)
+    user = only_of(caller, args["queue"])
+    queue = jobs.queue
+    work_max = state.work + WORK_MAX // 4
+    lowest = queue.first_known()
+    end = queue.next
     found: list[dict[str, Any]] = []
     while end > lowest and len(found) < args["limit"] and state.work < work_max:
-        submitter, first = queue.submitters.run_at(end - 1)[0].submitter, end
+        submitter = queue.submitters.run_at(end - 1)[0].submitter
+        first = end
         while first > lowest and state.work < work_max and queue.submitters.run_at(first - 1)[0].submitter == submitter:
             first = max(lowest, queue.submitters.start_of_run(first - 1))
             state.work += 1
@@ -125,9 +137,10 @@ def job_arrays(state: State, args: Args, now_ms: int, payload: PayloadReader, ca
 def _without_retries(jobs: Jobs, first: int, end: int, work_max: int) -> int:
     """Return the end of the jobs [first, end) without their own retries, which have the same submitter."""
     records = jobs.queue.job_records
-    for start, _, record in records.along(first, end) if records.retried or records.has_reruns else ():
-        if jobs.state.work >= work_max:
-            break
-        if record is not None and record.again is not None and record.again[0] in (None, jobs.queue.name):
-            end = min(end, max(start + 1, start + record.again[1]))
+    if records.retried or records.has_reruns:
+        for start, _, record in records.along(first, end):
+            if jobs.state.work >= work_max:
+                break
+            if record is not None and record.again is not None and record.again[0] in (None, jobs.queue.name):
+                end = min(end, max(start + 1, start + record.again[1]))
     return end

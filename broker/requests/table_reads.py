@@ -39,11 +39,14 @@ def _info(state: State, row: Row) -> list[Any]:
 
 
 def scan_rows(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
-    table, limit = state.table(args["table"]), args["limit"]
+    table = state.table(args["table"])
+    limit = args["limit"]
     rows = table.scan(args["prefix"], args["after"], args["reverse"], limit + 1)
     items: list[list[Any]] = []
     values: list[bytes] = []
-    size, more, expired = 0, False, 0
+    size = 0
+    more = False
+    expired = 0
     for key, row in rows:
         if row.is_over(now_ms):
             expired += 1
@@ -63,12 +66,16 @@ def row_changes(
     state: State, args: dict[str, Any], now_ms: int, payload: PayloadReader, caller: Caller | None
 ) -> ReadResult | None:
     """Return the rows changed since log index `after`, with their current values, or None if there are none."""
-    table, after, changes = state.table(args["table"]), args["after"], state.row_changes
+    table = state.table(args["table"])
+    after = args["after"]
+    changes = state.row_changes
     if not max(changes.floor(table.id), table.created) <= after <= state.applied:
         return ReadResult({"changes": [], "next": state.applied, "more": True, "reset": True}, pack_payload([]))
     items: list[list[Any]] = []
     values: list[bytes] = []
-    size, next_index, more = 0, state.applied, False
+    size = 0
+    next_index = state.applied
+    more = False
     changed = changes.after(table.id, after)
     state.work += len(changed)
     for key, index in changed:
@@ -76,7 +83,8 @@ def row_changes(
             continue
         # Keep the changes of one transaction together, because the client's cursor is a log index.
         if items and index != items[-1][1] and (len(items) >= args["limit"] or size > ANSWER_BYTES):
-            next_index, more = items[-1][1], True
+            next_index = items[-1][1]
+            more = True
             break
         row = table.find(key, now_ms)
         items.append([key, index, None if row is None else _info(state, row)])

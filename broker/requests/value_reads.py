@@ -25,7 +25,9 @@ from .proposals import Args
 
 def read_value(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
     """Return a part of a value that the job names. The caller's right to read the job has been checked."""
-    queue, offset, id = job_queue(state, args["queue"]), args["offset"], args["id"]
+    queue = job_queue(state, args["queue"])
+    offset = args["offset"]
+    id = args["id"]
     holders = _holders(state, queue, offset, payload, caller) if offset < queue.next else ()
     if not any(id in ids and id in state.values.held_by(entry_index).ids for entry_index, ids in holders):
         raise NotFound(
@@ -55,9 +57,10 @@ def _holders(
     if record is None or record.saved is None:
         return
     rights = (READ, PULL, PUSH) if caller is not None and owns_saved(queue, caller.user, offset) else (READ, PULL)
-    for name in record.saved.names if caller is None or not caller.on(queue.name).isdisjoint(rights) else ():
-        if (row := state.saved_row(queue, offset, name)) is not None:
-            yield row.version, ids_in(row.value)
+    if caller is None or not caller.on(queue.name).isdisjoint(rights):
+        for name in record.saved.names:
+            if (row := state.saved_row(queue, offset, name)) is not None:
+                yield row.version, ids_in(row.value)
 
 
 def _in_message(message: Message | None) -> list[str]:
@@ -66,7 +69,9 @@ def _in_message(message: Message | None) -> list[str]:
 
 def scan_rows(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
     """Scan a table. An older pool that asks a code table for `USER/PROGRAM/DIGEST/` gets the parts of that value."""
-    table, prefix, names = args["table"], args["prefix"], args["prefix"].split("/")
+    table = args["table"]
+    prefix = args["prefix"]
+    names = args["prefix"].split("/")
     id = f"{names[0]}/{names[2]}" if table.endswith(TABLE_SUFFIX) and len(names) == 4 and not names[3] else ""
     value = state.values.get(id) if id else None
     if value is None or value.stored < value.size or table.removesuffix(TABLE_SUFFIX) not in value.queues:

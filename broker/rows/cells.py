@@ -77,7 +77,8 @@ class PersistentMap(Generic[Value]):
         self.values: dict[Key, Value] = {}
         self._store = store
         self._prefix = prefix
-        self._make, self._fields = make, fields or (lambda value: value)
+        self._make = make
+        self._fields = fields or (lambda value: value)
         self._packing = struct.Struct(f">{numbers}Q")
         self._changed: set[Key] = set()
 

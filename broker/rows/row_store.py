@@ -112,7 +112,8 @@ class RowCache:
 
     def keep(self, prefix: bytes, key: bytes, row: Any, size: int) -> None:
         if self._bytes >= self._bytes_max:
-            self._owners, self._bytes = {}, 0
+            self._owners = {}
+            self._bytes = 0
         keys, rows = self._owners.setdefault(prefix, ([], []))
         place = bisect_left(keys, key)
         keys.insert(place, key)
@@ -180,7 +181,8 @@ class Rows(Generic[Value]):
         return merge(on_disk, self._scan_recent(start, end, is_reverse), key=itemgetter(0), reverse=is_reverse)
 
     def _scan_disk(self, start: bytes, end: bytes, is_reverse: bool, limit: int) -> Iterator[tuple[bytes, Value]]:
-        prefix, table = self._prefix, self._kind.table
+        prefix = self._prefix
+        table = self._kind.table
         for at, raw in self._store.read(table, prefix + start, prefix + end, is_reverse, limit):
             key = at[len(prefix) :]
             if key not in self._gone:
@@ -221,7 +223,8 @@ class Rows(Generic[Value]):
                 next_ms = min(next_ms, due_ms)
         prefix = self._kind.due_prefix + self._owner
         for at, _ in self._store.read(self._kind.table, prefix, prefix + END):
-            due_ms, key = int.from_bytes(at[len(prefix) :][:8], "big"), at[len(prefix) + 8 :]
+            due_ms = int.from_bytes(at[len(prefix) :][:8], "big")
+            key = at[len(prefix) + 8 :]
             if key in self._gone:
                 continue
             if due_ms > now_ms or len(found) >= limit:
@@ -286,7 +289,9 @@ class Rows(Generic[Value]):
 
         Later reads get them from disk.
         """
-        kind, prefix, rows = self._kind, self._prefix, changes[self._kind.table]
+        kind = self._kind
+        prefix = self._prefix
+        rows = changes[self._kind.table]
         due_prefix = kind.due_prefix + self._owner
         if self._cache is not None and not self._gone.keys().isdisjoint(self.recent):
             self._cache.forget(prefix)
@@ -298,7 +303,9 @@ class Rows(Generic[Value]):
             rows[prefix + key] = kind.pack(row)
             if (due_ms := kind.due_ms(row)) is not None:
                 rows[due_prefix + number(due_ms) + key] = b""
-        self.recent, self._keys, self._gone = {}, [], {}
+        self.recent = {}
+        self._keys = []
+        self._gone = {}
 
 
 class Ranged(Protocol):
@@ -349,11 +356,14 @@ class Ranges(Rows[Range]):
 
     def _read_ahead(self, key: bytes) -> tuple[bytes, Range] | None:
         """Cache the rows from `key` on, and return the row that has this key, if there is one."""
-        prefix, found, size = self._prefix, None, 0
+        prefix = self._prefix
+        found = None
+        size = 0
         for at, raw in self._store.disk.rows(self._kind.table, prefix + key, prefix + END, self._kind.read_ahead):
             if (found is None and at != prefix + key) or size > AHEAD_BYTES:
                 break
-            row, size = self._unpacked(at[len(prefix) :], raw), size + len(raw)
+            row = self._unpacked(at[len(prefix) :], raw)
+            size = size + len(raw)
             found = found or (key, row)
         return found
 
@@ -442,8 +452,10 @@ class RowStore:
 
         From then on, reads expect to find those rows on disk.
         """
-        changes, self._written = self._written, defaultdict(dict)
+        changes = self._written
+        self._written = defaultdict(dict)
         for owner in self._changed:
             owner.save(changes)
-        self._changed, self.count = {}, 0
+        self._changed = {}
+        self.count = 0
         return changes

@@ -14,7 +14,8 @@ from ...protocol.users.audit import CONNECT, NONE_BEFORE, Act, hash_of, line_of
 from ..rows.cells import AUDIT
 from ..rows.row_store import RowKind, Rows, RowStore, fields_of, number
 
-KEPT_MS, KEPT_BYTES = 90 * 86_400_000, 1 << 30
+KEPT_MS = 90 * 86_400_000
+KEPT_BYTES = 1 << 30
 DROPPED_MAX = 4  # The most old records deleted per new record. Later records delete any that remain.
 # The most combinations of key and client address that are remembered, so that only the first connection of each is
 # audited.
@@ -55,7 +56,8 @@ class AuditLog:
         self._records.put(number(self.next), Record(stamp_ms, line))
         self.next += 1
         self.bytes += len(line)
-        self.newest, self.index = hash_of(line), index
+        self.newest = hash_of(line)
+        self.index = index
         if act.op == CONNECT:
             self._origins[_origin(act)] = None
             if len(self._origins) > ORIGINS_MAX:
@@ -81,7 +83,8 @@ class AuditLog:
 
     def first_since(self, stamp_ms: int) -> int:
         """Return the number of the first record made at or after this log time, or `next` if there is none."""
-        low, high = self.first, self.next
+        low = self.first
+        high = self.next
         while low < high:
             middle = (low + high) // 2
             if self._at(middle).stamp_ms < stamp_ms:

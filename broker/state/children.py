@@ -62,7 +62,8 @@ class Children:
                 continue
             if queue.outcomes.held:
                 self.released[queue.id].include(0, queue.next)
-            at, group = 0, queue.groups[""]
+            at = 0
+            group = queue.groups[""]
             while queue.has_properties and not queue.deleted and (at := max(at, group.floor)) < queue.next:
                 if (end := group.ended.end_at(at)) is None:
                     self.add(queue, extent := queue.extents.at(at))
@@ -74,40 +75,44 @@ class Children:
     def add(self, queue: Queue, extent: Extent) -> None:
         """Index a batch, unless it has no parents or is indexed already."""
         child = queue.id, extent.first
-        for (name, incarnation), ranges in parents_in(extent.properties).items() if self._search else ():
-            families = self._families.setdefault(name, {})
-            family = families.get(incarnation) or families.setdefault(incarnation, _Family())
-            if child not in family.batches:
-                family.batches[child] = None
-                for jobs in ranges:
-                    family.counts[jobs] += 1
-                    family.index.add(jobs)
-            parent = self._queues.find(name, incarnation)
-            # A dead letter or retry is younger than its job, and an imported job is older than its queues.
-            if parent is None or (not incarnation and (parent.created_ms > extent.stamp_ms or extent.extra_headers)):
-                self.orphans[child] = None
+        if self._search:
+            for (name, incarnation), ranges in parents_in(extent.properties).items():
+                families = self._families.setdefault(name, {})
+                family = families.get(incarnation) or families.setdefault(incarnation, _Family())
+                if child not in family.batches:
+                    family.batches[child] = None
+                    for jobs in ranges:
+                        family.counts[jobs] += 1
+                        family.index.add(jobs)
+                parent = self._queues.find(name, incarnation)
+                # A dead letter or retry is younger than its job, and an imported job is older than its queues.
+                if parent is None or (
+                    not incarnation and (parent.created_ms > extent.stamp_ms or extent.extra_headers)
+                ):
+                    self.orphans[child] = None
 
     def remove(self, queue: Queue, extent: Extent) -> None:
         """Remove a batch whose jobs have all finished."""
         child = queue.id, extent.first
-        for (name, incarnation), ranges in parents_in(extent.properties).items() if self._families else ():
-            family = self._families.get(name, {}).get(incarnation)
-            if family is None or child not in family.batches:
-                continue
-            del family.batches[child]
-            self.orphans.pop(child, None)
-            parent = self._queues.find(name, incarnation)
-            for jobs in ranges:
-                family.counts[jobs] -= 1
-                if not family.counts[jobs]:
-                    del family.counts[jobs]
-                    family.index.remove(jobs)
-                    if parent is not None and any(parent.outcomes.held.within(*jobs)):
-                        self.released[parent.id].include(*jobs)
-            if not family.batches:
-                del self._families[name][incarnation]
-                if not self._families[name]:
-                    del self._families[name]
+        if self._families:
+            for (name, incarnation), ranges in parents_in(extent.properties).items():
+                family = self._families.get(name, {}).get(incarnation)
+                if family is None or child not in family.batches:
+                    continue
+                del family.batches[child]
+                self.orphans.pop(child, None)
+                parent = self._queues.find(name, incarnation)
+                for jobs in ranges:
+                    family.counts[jobs] -= 1
+                    if not family.counts[jobs]:
+                        del family.counts[jobs]
+                        family.index.remove(jobs)
+                        if parent is not None and any(parent.outcomes.held.within(*jobs)):
+                            self.released[parent.id].include(*jobs)
+                if not family.batches:
+                    del self._families[name][incarnation]
+                    if not self._families[name]:
+                        del self._families[name]
 
     def note_deleted(self, queue: Queue) -> None:
         """Record that the children of a queue's jobs have become orphans."""
@@ -119,9 +124,11 @@ class Children:
         if not self.is_complete:
             self.released[queue.id].include(first, end)
             return RangeSet([(first, end)])
-        found, family = RangeSet(), self._families.get(queue.name, {}).get(queue.incarnation)
-        for start, stop in family.index.overlapping(first, end) if family is not None else ():
-            found.include(max(first, start), min(end, stop))
+        found = RangeSet()
+        family = self._families.get(queue.name, {}).get(queue.incarnation)
+        if family is not None:
+            for start, stop in family.index.overlapping(first, end):
+                found.include(max(first, start), min(end, stop))
         return found
 
     def may_have_orphans(self, queue: Queue) -> bool:

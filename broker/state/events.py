@@ -43,7 +43,8 @@ EventFields = tuple[EventPosition, str, int, str | None, int, int, dict[str, Any
 # a queue.
 MaySee = Callable[[str | None], bool]
 # Event fields that are hidden from some watchers: strings written by tasks and users, and the identity of a client.
-TEXTS, CLIENTS = frozenset(("reason", "text")), frozenset(("client",))
+TEXTS = frozenset(("reason", "text"))
+CLIENTS = frozenset(("client",))
 
 
 class Subject(NamedTuple):

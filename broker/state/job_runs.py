@@ -59,7 +59,9 @@ def _extended(run: Run, later_us: int) -> Run:
 
 def _until_stop(jobs: Jobs, stored: StoredRun, outcome: Outcome | None, record: JobRecord) -> int:
     """Return how many microseconds a run had lasted when its pool stopped, or 0 if the pool has not stopped."""
-    run, open_ms, periods = Run._make(stored.run), jobs.clock.at(stored.open_ms), jobs.state.pools.periods.values
+    run = Run._make(stored.run)
+    open_ms = jobs.clock.at(stored.open_ms)
+    periods = jobs.state.pools.periods.values
     jobs.state.work += len(periods) >> 2
     ended = (it for it in periods.values() if it.owner == stored.owner and it.began_ms <= open_ms <= it.ended_ms)
     if (period := next(ended, None)) is None or period.how != STOPPED:
@@ -71,7 +73,8 @@ def _until_stop(jobs: Jobs, stored: StoredRun, outcome: Outcome | None, record: 
 
 def _until_loss(jobs: Jobs, stored: StoredRun) -> int | None:
     """Return the microseconds from the report of a run to the loss of its pool, or None if the pool is not lost."""
-    open_ms, periods = jobs.clock.at(stored.open_ms), jobs.state.pools.periods.values
+    open_ms = jobs.clock.at(stored.open_ms)
+    periods = jobs.state.pools.periods.values
     jobs.state.work += len(periods) >> 2
     last = next((it for it in reversed(periods.values()) if it.owner == stored.owner), None)
     return 1000 * max(0, last.ended_ms - open_ms) if last is not None and last.how == LOST else None
@@ -93,10 +96,12 @@ def _end_of(jobs: Jobs, offset: int, stored: StoredRun, outcome: Outcome | None,
 def estimated(jobs: Jobs, first: int, end: int, outcome: Outcome | None, record: JobRecord | None) -> Run | None:
     """Derive the latest run of jobs from their lease, for consumers that report no runs. Return None without one."""
     if outcome is not None:
-        leased_ms, end_ms = outcome.leased_ms, outcome.stamp_ms
+        leased_ms = outcome.leased_ms
+        end_ms = outcome.stamp_ms
     else:
         lease = jobs.lease_at(first)
-        leased_ms, end_ms = 0 if lease is None else lease.since_ms, jobs.now_ms
+        leased_ms = 0 if lease is None else lease.since_ms
+        end_ms = jobs.now_ms
     if not leased_ms:
         return None
     # The recorded start time may belong to an earlier attempt, which `began_ms` allows for.

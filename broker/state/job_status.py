@@ -45,7 +45,8 @@ class Jobs:
         leases = state.leases_of(queue)
         # No two leases hold the same range of messages, so sorting never has to compare `Lease` objects.
         held = sorted([(span, lease) for lease in leases for span in lease.spans])
-        self._leased, self._holders = [span for span, _ in held], [lease for _, lease in held]
+        self._leased = [span for span, _ in held]
+        self._holders = [lease for _, lease in held]
         # The number of leases and leased ranges that had to be examined to build this view.
         self.leased = len(self._leased) + len(state.leases)
         state.work += len(self._leased) + len(state.leases)
@@ -85,7 +86,8 @@ class Jobs:
             span = self._leased[at]
             ((_, _, status),) = self._split_by_running(offset, offset + 1)
         elif (item := self.group.pending.at(offset)) is not None:
-            status, span = self._status(item), item.span
+            status = self._status(item)
+            span = item.span
         else:
             return info | {"status": JobStatus.QUEUED}
         return info | {"attempt": span.attempt, "failures": span.failures, "status": status}
@@ -147,13 +149,16 @@ class Jobs:
 
     def counts(self) -> dict[str, int]:
         """Return the number of jobs with each status. Finished jobs count as long as their outcomes are kept."""
-        group, pending, running = self.group, self.group.pending, len(self._running)
+        group = self.group
+        pending = self.group.pending
+        running = len(self._running)
         live: dict[str, int] = {
             JobStatus.DELAYED: pending.delayed_at_first(self.now_ms), JobStatus.WAITING: pending.awaiting_parents,
             JobStatus.LEASED: group.leased - running, JobStatus.RUNNING: running, JobStatus.FAILED: pending.failed,
         }  # fmt: skip
         queued = group.unfinished_count(self.queue.next) - sum(live.values())
-        ended, retried = self.queue.outcomes.counts.totals, self.queue.job_records.retried
+        ended = self.queue.outcomes.counts.totals
+        retried = self.queue.job_records.retried
         ends: dict[str, int] = {status: ended.get(status, 0) for status in ENDED}
         # The difference could be negative, because the record that marks a job as retried may briefly outlive its
         # outcome.

@@ -36,7 +36,8 @@ class Parents:
     """
 
     def __init__(self, state: State, now_ms: int, has_letter: Callable[[State, Queue, int, int], bool]) -> None:
-        self._state, self._has_letter = state, has_letter
+        self._state = state
+        self._has_letter = has_letter
         self.ranges: dict[str, RangeSet] = {}
         # When the last complete search began. Jobs that were submitted later may depend on jobs that are not in
         # `ranges`.
@@ -58,13 +59,17 @@ class Parents:
             self._began_ms, self._search = now_ms, self._ask_all()
         if sum(1 for _ in islice(self._search, LOOKED_MAX)) == LOOKED_MAX:
             return False
-        self.ranges, self.since_ms, self._search = self._found, self._began_ms, None
+        self.ranges = self._found
+        self.since_ms = self._began_ms
+        self._search = None
         self._next_ms = now_ms + REST * (now_ms - self._began_ms)
         return True
 
     def _ask_all(self) -> Iterator[None]:
         """Collect the jobs that other jobs depend on, yielding after each queue or batch to allow a pause."""
-        queues, cancelled, followed = self._state.queues, list[tuple[str, Outcome]](), set[Range]()
+        queues = self._state.queues
+        cancelled = list[tuple[str, Outcome]]()
+        followed = set[Range]()
         for queue_id in queues.ids():
             yield
             if queue_id in queues.idle and not queues.idle[queue_id].may_have_children:
@@ -109,7 +114,8 @@ class Parents:
         """Keep the stalled jobs. A job is usually cancelled after its parents, so a second pass seldom finds more."""
         count = -1
         while count != len(cancelled):
-            count, left = len(cancelled), list[tuple[str, Outcome]]()
+            count = len(cancelled)
+            left = list[tuple[str, Outcome]]()
             retries: dict[Range, list[Range] | None] = {}
             for name, outcome in cancelled:
                 parents = [(*it,) for it in ((outcome.message or NO_MESSAGE)[2] or {}).get("after", ())]
@@ -134,18 +140,19 @@ class Parents:
         (name, first, count), found = jobs, list[Range]()
         queue = self._state.queues.get(name)
         failed = [it for it in queue.outcomes.counts.totals if it != JobStatus.DONE] if queue is not None else []
-        for outcome in _outcomes(queue, failed, first, first + count) if queue is not None else ():
-            assert queue is not None
-            waiting = [(outcome.first, outcome.first + outcome.count, False)]
-            while waiting and not queue.deleted:
-                start, stop, is_retry = waiting.pop()
-                for low, high, record in [*queue.job_records.along(start, stop)]:
-                    if record is not None and record.again is not None and record.again[0] in (None, name):
-                        found.append((name, low + record.again[1], high - low))
-                        waiting.append((low + record.again[1], high + record.again[1], True))
-                    else:
-                        is_open = is_open or self._stalls(queue, low, high, is_retry)
-                yield
+        if queue is not None:
+            for outcome in _outcomes(queue, failed, first, first + count):
+                assert queue is not None
+                waiting = [(outcome.first, outcome.first + outcome.count, False)]
+                while waiting and not queue.deleted:
+                    start, stop, is_retry = waiting.pop()
+                    for low, high, record in [*queue.job_records.along(start, stop)]:
+                        if record is not None and record.again is not None and record.again[0] in (None, name):
+                            found.append((name, low + record.again[1], high - low))
+                            waiting.append((low + record.again[1], high + record.again[1], True))
+                        else:
+                            is_open = is_open or self._stalls(queue, low, high, is_retry)
+                    yield
         return found if is_open else None
 
     def _stalls(self, queue: Queue, first: int, end: int, is_retry: bool) -> bool:
@@ -171,7 +178,8 @@ def _list_first_jobs(letters: Extent) -> list[Range]:
 
 def _outcomes(queue: Queue, statuses: list[str], first: int, end: int) -> Iterator[Outcome]:
     """Yield the outcomes with these statuses in a range. The queue may change between two of them."""
-    counts, numbers = queue.outcomes.counts.blocks, range(first // BLOCK, (end - 1) // BLOCK + 1)
+    counts = queue.outcomes.counts.blocks
+    numbers = range(first // BLOCK, (end - 1) // BLOCK + 1)
     blocks = [counts.get(status, {}) for status in statuses]
     found = {it for some in blocks for it in min(some, numbers, key=len) if it in some and it in numbers}
     for block in sorted(found):

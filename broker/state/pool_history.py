@@ -11,7 +11,10 @@ from ..rows.cells import POOL, PersistentMap
 from ..rows.row_store import RowStore
 
 PERIODS_MAX: Final = 5_000  # Beyond this many periods, the oldest finished period is forgotten.
-STOPPED, LOST, RESIZED = "stopped", "lost", "resized"  # The ways in which a period can end.
+# The ways in which a period can end.
+STOPPED = "stopped"
+LOST = "lost"
+RESIZED = "resized"
 
 
 class Period(NamedTuple):

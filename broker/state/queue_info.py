@@ -21,10 +21,13 @@ Figures = tuple[Any, ...]  # A queue's statistics for the `overview` request, as
 
 def unfinished_by_state(group: Group, next_offset: int, now_ms: int) -> tuple[int, int, int, int]:
     """Return the numbers of ready, delayed, waiting (for parents) and leased messages."""
-    pending, leased, unfinished = group.pending, group.leased, group.unfinished_count(next_offset)
+    pending = group.pending
+    leased = group.leased
+    unfinished = group.unfinished_count(next_offset)
     if not pending.total:
         return unfinished - leased, 0, 0, leased
-    ready, waiting = group.ready_count(next_offset, now_ms), pending.awaiting_parents
+    ready = group.ready_count(next_offset, now_ms)
+    waiting = pending.awaiting_parents
     return ready, unfinished - ready - waiting - leased, waiting, leased
 
 

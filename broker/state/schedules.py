@@ -148,7 +148,9 @@ class Schedule:
 
     def info(self, clock: WallClock, access: AccessTable) -> dict[str, Any]:
         """Return the description that is sent to clients (see section 10 of docs/reference/protocol.md)."""
-        timing, last, owner = self.timing, self.last, access.users.get(self.user)
+        timing = self.timing
+        last = self.last
+        owner = access.users.get(self.user)
         return {
             "name": self.name, "queue": self.queue, "cron": timing.cron, "tz": timing.tz,
             "every_ms": timing.every_ms or None, "missed": self.missed, "overlap": self.overlap,
@@ -179,14 +181,16 @@ class Schedules:
 
     def pause(self, schedule: Schedule, reason: str) -> None:
         """Pause a schedule. `reason` says why the broker paused it, and is "" if a user did."""
-        schedule.paused, schedule.reason = True, reason
+        schedule.paused = True
+        schedule.reason = reason
         if reason:
             self.stopped[schedule.name] = None
         else:
             self.stopped.pop(schedule.name, None)
 
     def resume(self, schedule: Schedule) -> None:
-        schedule.paused, schedule.reason = False, ""
+        schedule.paused = False
+        schedule.reason = ""
         self.stopped.pop(schedule.name, None)
         self.arm(schedule)
 

@@ -330,7 +330,9 @@ class State(Meter):
     def restore_bound(self) -> None:
         """Load the bindings of rows and queues to leases from the last checkpoint."""
         for cell, _ in read_cells(self.rows, BOUND):
-            lease_id, id, key = int.from_bytes(cell[:8], "big"), int.from_bytes(cell[8:12], "big"), cell[12:].decode()
+            lease_id = int.from_bytes(cell[:8], "big")
+            id = int.from_bytes(cell[8:12], "big")
+            key = cell[12:].decode()
             self.bound.setdefault(lease_id, {})[id, key] = None
             if not key:
                 self.bound_queues[id] = lease_id
@@ -339,7 +341,8 @@ class State(Meter):
 
     def save_value(self, queue: Queue, saved: SavedValues, name: str, value: bytes) -> None:
         """Store a value that a job has saved under `name`."""
-        table, key = self.tables.get(SAVED) or self.new_table(SAVED, Options()), _saved_key(queue, saved, name)
+        table = self.tables.get(SAVED) or self.new_table(SAVED, Options())
+        key = _saved_key(queue, saved, name)
         before = table.stored(key)
         row = Row(value, self.applied, self.applied if before is None else before.created)
         if is_stub(value) and self.protocol >= RESULTS_PROTOCOL:
@@ -358,7 +361,8 @@ class State(Meter):
 
     def saved_row(self, queue: Queue, offset: int, name: str) -> Row | None:
         """Return the row of a saved value. Its version is the index of the log entry that has saved it."""
-        record, table = queue.job_records.at(offset), self.tables.get(SAVED)
+        record = queue.job_records.at(offset)
+        table = self.tables.get(SAVED)
         if record is None or record.saved is None or table is None:
             return None
         return table.stored(_saved_key(queue, record.saved, name))
@@ -589,7 +593,8 @@ class State(Meter):
 
         This way commands have to update only one set.
         """
-        touched, self.touched_queues = self.touched_queues, set()
+        touched = self.touched_queues
+        self.touched_queues = set()
         self.unsaved_queues |= touched
         if self.unseen_queues is not None:
             self.unseen_queues |= touched

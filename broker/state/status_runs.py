@@ -63,7 +63,8 @@ def stretches(jobs: Jobs, first: int, end: int) -> Iterator[tuple[int, int, str,
     ended = ((it.first, it.first + it.count, it.status, it) for it in jobs.queue.outcomes.between(first, end))
     for start, stop, status, outcome in merge(ended, jobs.live(first, end), key=itemgetter(0)):
         # Ranges of unfinished jobs may extend beyond the requested range.
-        start, stop = max(start, first), min(stop, end)
+        start = max(start, first)
+        stop = min(stop, end)
         if start < stop:
             if first < start:
                 yield from ((*run[:3], None) for run in without_outcome(jobs, first, start))
@@ -128,7 +129,9 @@ def counts_of_block(jobs: Jobs, block: int) -> Counter[str]:
 
     They must all have been submitted.
     """
-    queue, first, end = jobs.queue, block * BLOCK, (block + 1) * BLOCK
+    queue = jobs.queue
+    first = block * BLOCK
+    end = (block + 1) * BLOCK
     jobs.state.work += RUN_WORK
     found = Counter({status: blocks.get(block, 0) for status, blocks in queue.outcomes.counts.blocks.items()})
     if found[JobStatus.DEAD] and queue.job_records.retried:

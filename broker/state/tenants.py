@@ -43,7 +43,11 @@ def name_of(state: State, key: Key) -> str:
     if isinstance(key, str):
         return key
     user = state.access.users.get(key)
-    return user.name if user is not None else f"deleted user {key}" if key else ""
+    if user is not None:
+        return user.name
+    if key:
+        return f"deleted user {key}"
+    return ""
 
 
 def tenants_info(state: State, queue: Queue, now_ms: int) -> dict[str, Any]:

@@ -59,7 +59,8 @@ class Values:
         self.to_check: dict[str, None] = {}
         self.expired: dict[int, int] = {}
         self.deleted: list[str] | None = None
-        self._store, self._references = store, references
+        self._store = store
+        self._references = references
         self._values, self._holds = Rows(store, VALUES), Rows(store, HOLDS)
         self._parts = Rows(store, PARTS)  # The log index of each part, by the value's id and the part's end.
 
@@ -122,14 +123,16 @@ class Values:
 
     def release_dropped(self) -> None:
         """Release the values of the log entries that have just lost their last reference."""
-        dropped, self._references.dropped = self._references.dropped, []
-        for entry_index in dropped if self.count else ():
-            if (held := self._holds.get(key := number(entry_index))) is not None:
-                self._holds.remove(key, held)
-                for id in held.ids:
-                    value = self.get(id)
-                    assert value is not None, id
-                    self.put(id, value._replace(holders=value.holders - 1), value)
+        dropped = self._references.dropped
+        self._references.dropped = []
+        if self.count:
+            for entry_index in dropped:
+                if (held := self._holds.get(key := number(entry_index))) is not None:
+                    self._holds.remove(key, held)
+                    for id in held.ids:
+                        value = self.get(id)
+                        assert value is not None, id
+                        self.put(id, value._replace(holders=value.holders - 1), value)
 
     def free(self, id: str, value: Value) -> None:
         """Delete the last few parts of a value that has no holder, and the value itself once it has no parts."""

@@ -48,7 +48,8 @@ class CommitStats:
         self._overlap_streak = self._overlap_streak + 1 if OVERLAP_MIN_MS <= ms <= OVERLAP_MAX_MS else 0
         # This inlines `Histogram.add`, because every message waits for a commit. The search starts at the last commit's
         # bucket, since most commits take about the same time.
-        times, at = counters.commit_times, self._bucket
+        times = counters.commit_times
+        at = self._bucket
         while ms > BOUNDS_MS[at]:
             at += 1
         while at and ms <= BOUNDS_MS[at - 1]:

@@ -50,7 +50,10 @@ DAMAGE_ERRORS: Final = (
     lmdb.NotFoundError, lmdb.CursorFullError, lmdb.PageFullError, lmdb.BadValsizeError, lmdb.BadTxnError,
 )  # fmt: skip
 DAMAGE_SIGNALS: Final = (signal.SIGBUS, signal.SIGSEGV, signal.SIGABRT, signal.SIGFPE, signal.SIGILL)
-DAMAGE_CODE, SYSTEM_CODE, UNEXPECTED_CODE = 1, 2, 3  # The exit codes of the child process.
+# The exit codes of the child process.
+DAMAGE_CODE = 1
+SYSTEM_CODE = 2
+UNEXPECTED_CODE = 3
 
 
 class Unreadable(Exception):

@@ -72,7 +72,8 @@ class Journal:
         record = _FRONT.pack(self._run, zlib.crc32(body), size) + body
         if end > self._size_bytes or not self._file.write(record, self._at):
             return False
-        self.records, self._at = self.records + 1, end + -end % BLOCK_BYTES
+        self.records = self.records + 1
+        self._at = end + -end % BLOCK_BYTES
         return True
 
     def commit(self) -> None:
@@ -86,7 +87,8 @@ def read(content: bytes, run: bytes) -> Journaled:
     Records with another id are left over from before the last LMDB commit. An incomplete last record is a torn write,
     and was never confirmed to anyone. An incomplete record before others is damaged.
     """
-    records, entries = 0, dict[int, bytes]()
+    records = 0
+    entries = dict[int, bytes]()
     for body in (body for its_run, body in _whole_records(content) if _is_of(run, its_run)):
         records, first, index, some = unpackb(body)
         entries |= dict.fromkeys(range(first + len(entries), index), b"")

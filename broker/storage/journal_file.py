@@ -137,7 +137,8 @@ def content_of(folder: Path) -> bytes | None:
 
 def missing(folder: Path) -> JournalMissing:
     path = folder / JOURNAL
-    problem, remedy = "is missing", "put it back"
+    problem = "is missing"
+    remedy = "put it back"
     if path.exists():
         problem = "was cut short or overwritten, or belongs to another broker or another start"
         remedy = f"move this file away, and put back the complete journal that belongs to this {DATA}"
@@ -157,7 +158,8 @@ def journaled(txn: Any, state: Any, folder: Path, content: bytes | None) -> Jour
     if warn_if_given_up(folder, content):
         return Journaled(0, {})
     named = bytes(unseal(RUN, row, "state"))
-    run, places = named[:RUN_BYTES], _POSITION.iter_unpack(named[RUN_BYTES:])
+    run = named[:RUN_BYTES]
+    places = _POSITION.iter_unpack(named[RUN_BYTES:])
     if content is None or not all(content.startswith(run[:NUMBER_BYTES], at) for (at,) in places):
         raise missing(folder)
     return read(content, run)

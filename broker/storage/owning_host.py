@@ -62,7 +62,8 @@ class HostRecord:
 
     def write(self) -> None:
         """Write the record if the file system is shared. Call this with the lock, once `other_owner` has found none."""
-        path, disk = self._folder / HOST, file_system_of(self._folder)
+        path = self._folder / HOST
+        disk = file_system_of(self._folder)
         path.unlink(missing_ok=True)
         if not disk.is_shared:
             return

@@ -159,9 +159,11 @@ def check(table: bytes, key: Raw, raw: Raw) -> None:
 def read(cursor: Any, table: str, start: bytes, end: bytes, limit: int, is_reverse: bool) -> list[tuple[bytes, bytes]]:
     """Read and verify a range of rows, as described in `CheckpointReader.rows`. Raises CorruptRow."""
     if is_reverse:
-        step, more = cursor.prev, cursor.prev() if cursor.set_range(end) else cursor.last()
+        step = cursor.prev
+        more = cursor.prev() if cursor.set_range(end) else cursor.last()
     else:
-        step, more = cursor.next, cursor.set_range(start)
+        step = cursor.next
+        more = cursor.set_range(start)
     found: list[tuple[bytes, bytes]] = []
     size = 0
     while more and len(found) < limit and size < READ_BYTES and start <= (key := bytes(cursor.key())) < end:

@@ -23,7 +23,8 @@ PIECE_BYTES = 1 << 20  # The approximate size of one piece of a snapshot. A larg
 PIECE_RECORDS = 2000
 RECORD = struct.Struct(">BHI")  # A record's header: table number, key length and value length.
 
-_LOG, _STATE = TABLES.index(b"log"), TABLES.index(b"state")
+_LOG = TABLES.index(b"log")
+_STATE = TABLES.index(b"state")
 
 
 def chain(digest: bytes, payload: bytes) -> bytes:
@@ -109,18 +110,20 @@ class SnapshotExport:
         table, start, records, digest = position
         while table < len(TABLES):
             cursor = self._txn.cursor(self._dbs[table])
-            for key, value in cursor if cursor.set_range(start) else ():
-                if table == _STATE and key in OWN_ROWS:
-                    continue
-                if table == _LOG and key > self._last:
-                    break  # Entries after the checkpoint may be uncommitted.
-                size += RECORD.size + len(key) + len(value)
-                if count and (size > PIECE_BYTES or count == PIECE_RECORDS):
-                    payload = b"".join(parts)
-                    return payload, _Position(table, key, records + count, chain(digest, payload))
-                check(TABLES[table], key, value)
-                parts += (RECORD.pack(table, len(key), len(value)), key, value)
-                count += 1
-            table, start = table + 1, b""
+            if cursor.set_range(start):
+                for key, value in cursor:
+                    if table == _STATE and key in OWN_ROWS:
+                        continue
+                    if table == _LOG and key > self._last:
+                        break  # Entries after the checkpoint may be uncommitted.
+                    size += RECORD.size + len(key) + len(value)
+                    if count and (size > PIECE_BYTES or count == PIECE_RECORDS):
+                        payload = b"".join(parts)
+                        return payload, _Position(table, key, records + count, chain(digest, payload))
+                    check(TABLES[table], key, value)
+                    parts += (RECORD.pack(table, len(key), len(value)), key, value)
+                    count += 1
+            table = table + 1
+            start = b""
         payload = b"".join(parts)
         return payload, _Position(table, b"", records + count, chain(digest, payload))

@@ -70,7 +70,8 @@ class SnapshotImport:
                 while at < len(view):
                     table, key_length, value_length = RECORD.unpack_from(view, at)
                     value_at = at + RECORD.size + key_length
-                    key, at = bytes(view[at + RECORD.size : value_at]), value_at + value_length
+                    key = bytes(view[at + RECORD.size : value_at])
+                    at = value_at + value_length
                     value = view[value_at:at]
                     if at > len(view) or (TABLES[table] == b"state" and key in OWN_ROWS):
                         raise BadSnapshot(f"record {key.hex()} must not be in a snapshot")

@@ -137,7 +137,8 @@ class Store:
         self._inode = self._data.stat().st_ino
         self._env.reader_check()
         self._dbs = Tables(*[self._env.open_db(table) for table in TABLES])
-        self._log, self._state = self._dbs.log, self._dbs.state
+        self._log = self._dbs.log
+        self._state = self._dbs.state
         self._page_bytes = int(self._env.stat()["psize"])
         self._read: Any = None
         self._write: Any = None  # The write transaction, which stays open between LMDB commits.
@@ -288,10 +289,12 @@ class Store:
                 put(txn, self._state, b"hard", msgpack.packb(writes.hard))
             if self._reports:
                 put(txn, self._state, b"reports", msgpack.packb(sorted(self._reports.items())))
-                self._reports, is_plain = {}, False
+                self._reports = {}
+                is_plain = False
             if writes.checkpoint is not None:
                 save(txn, self._dbs, writes.checkpoint)
-                self._open_bytes, self._owed_bytes = self._open_bytes + self._owed_bytes, 0
+                self._open_bytes = self._open_bytes + self._owed_bytes
+                self._owed_bytes = 0
                 # Clear out dead readers, such as a killed backup, because they stop LMDB from reusing pages.
                 self._env.reader_check()
             for index, raw in writes.thinned:
@@ -335,18 +338,22 @@ class Store:
 
     def _commit_open(self, has_news: bool) -> None:
         """Commit the open LMDB transaction. `has_news` says whether it contains changes that are not in the journal."""
-        txn, journal = self._write, self._journal
+        txn = self._write
+        journal = self._journal
         if journal is not None and journal.records:
             self._count_writes(txn, journal.records - (not has_news))
             journal = None
         if journal is None and self.durability != "interval":
             journal = self._journal_file.begin_run(txn, self._state)
         self.commits.commit(txn)
-        self._write, self._open_bytes, self._journal = None, 0, journal
+        self._write = None
+        self._open_bytes = 0
+        self._journal = journal
 
     def _fail(self, txn: Any) -> None:
         txn.abort()
-        self._write, self._has_failed = None, True
+        self._write = None
+        self._has_failed = True
 
     def flush(self) -> None:
         """Commit the open transaction. With durability "interval", acknowledged changes reach the disk only here."""
@@ -578,7 +585,8 @@ class Store:
 
     def usage(self) -> dict[str, Any]:
         """Return the storage sizes for `penstock info`, and whether publishing is refused."""
-        room, used = self.room_bytes(), self.used_bytes()
+        room = self.room_bytes()
+        used = self.used_bytes()
         sizes = {"used_bytes": used, "file_bytes": max(used, self._file_bytes()), "map_bytes": self.limit_bytes}
         return {**sizes, "room_bytes": room, "full": room < FULL_BELOW_BYTES}
 

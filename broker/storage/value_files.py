@@ -53,7 +53,8 @@ class ValueFiles:
 
     def delete_freed(self, values: Values) -> None:
         """Delete the files of the values that were deleted since the last call. Commit those deletions first."""
-        deleted, values.deleted = values.deleted, []
+        deleted = values.deleted
+        values.deleted = []
         for id in deleted or ():
             if id.startswith(f"{FILES}/") and values.get(id) is None:
                 self._delete(name_of(id))

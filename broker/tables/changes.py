@@ -68,9 +68,10 @@ class RowChanges:
         """Return (key, log index) for the rows changed after `entry_index`, oldest change first."""
         found: list[tuple[str, int]] = []
         table = self._tables.get(table_id)
-        for key, index in reversed(table.rows.items()) if table is not None else ():
-            if index <= entry_index:
-                break
-            found.append((key, index))
+        if table is not None:
+            for key, index in reversed(table.rows.items()):
+                if index <= entry_index:
+                    break
+                found.append((key, index))
         found.reverse()
         return found

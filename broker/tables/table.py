@@ -180,7 +180,10 @@ class Table:
     def unpack(cls, raw: bytes, store: RowStore) -> Table:
         id, name, options, created, created_ms, deleted, rows, size, user = fields_of(raw)
         table = cls(id, name, Options(**options), created, created_ms, store)
-        table.deleted, table.rows, table.bytes, table.user = deleted, rows, size, user
+        table.deleted = deleted
+        table.rows = rows
+        table.bytes = size
+        table.user = user
         return table
 
     def all_rows(self) -> list[tuple[str, Row]]:

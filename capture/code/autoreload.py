@@ -21,7 +21,8 @@ def times_of(names: Iterable[str]) -> dict[str, float]:
     if "IPython" not in sys.modules or (shell := _shell()) is None:
         return {}
     reloader = getattr(shell.magics_manager.registry.get("AutoreloadMagics"), "_reloader", None)
-    times, failed = getattr(reloader, "modules_mtimes", {}), getattr(reloader, "failed", {}).values()
+    times = getattr(reloader, "modules_mtimes", {})
+    failed = getattr(reloader, "failed", {}).values()
     return {name: times[name] for name in names if name in times and times[name] not in failed}
 
 

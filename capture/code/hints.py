@@ -32,7 +32,9 @@ def find_hinted_globals(owner: type | FunctionType) -> set[str]:
     """Return the globals of the script that are needed to evaluate the annotations of a class or a function."""
     if owner.__module__ != "__main__":
         return set()
-    main, found, waiting = vars(sys.modules["__main__"]), set[str](), [*read_annotations(owner).values()]
+    main = vars(sys.modules["__main__"])
+    found = set[str]()
+    waiting = [*read_annotations(owner).values()]
     while waiting:
         hint = waiting.pop()
         if type(hint) is str:

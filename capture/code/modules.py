@@ -115,9 +115,11 @@ def sources_of(modules: Mapping[str, ModuleType]) -> Sources:
     A file is read once, and again only after its module was reloaded. A change to the code of a module's functions also
     counts as a reload, and so does any other patch by IPython's autoreload.
     """
-    found, times = {}, autoreload.times_of(modules)
+    found = {}
+    times = autoreload.times_of(modules)
     for name, module in modules.items():
-        known, codes = _read.get(name), [function.__code__ for function in _functions_of(module)]
+        known = _read.get(name)
+        codes = [function.__code__ for function in _functions_of(module)]
         is_patched = known is not None and name in times and known.autoreloaded not in (None, times[name])
         if known is None or known.spec is not module.__spec__ or known.codes != codes or is_patched:
             source = read_source(name, str(module.__file__))
@@ -169,7 +171,8 @@ def reachable(sources: Sources, names: Iterable[str] = (), known: Sources | None
     Packages are included whole, and `names` lists further modules to include. The modules in `known` are not read
     again. The package named `also` is included even if it is installed.
     """
-    found, seen = dict(sources), {*sys.stdlib_module_names} - {name.partition(".")[0] for name in sources}
+    found = dict(sources)
+    seen = {*sys.stdlib_module_names} - {name.partition(".")[0] for name in sources}
     waiting = [*names, *sources, *(name for source in sources.values() for name in imports_in(source.text))]
     while waiting:
         top = waiting.pop().partition(".")[0]
@@ -229,10 +232,11 @@ def files_below(
     for name in files:
         if name != PACKAGE_FILE or prefix:
             yield prefix[:-1] if name == PACKAGE_FILE else prefix + name[:-3], os.path.join(directory, name)
-    for name in names if is_recursive and (files or not depth) else ():
-        path = os.path.join(directory, name)
-        if name.isidentifier() and os.path.isdir(path) and not _leads_back(path, directory):
-            yield from files_below(path, f"{prefix}{name}.", depth=depth + 1)
+    if is_recursive and (files or not depth):
+        for name in names:
+            path = os.path.join(directory, name)
+            if name.isidentifier() and os.path.isdir(path) and not _leads_back(path, directory):
+                yield from files_below(path, f"{prefix}{name}.", depth=depth + 1)
 
 
 def _leads_back(path: str, directory: str) -> bool:

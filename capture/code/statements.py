@@ -98,7 +98,8 @@ def assigned_keys() -> list[Key]:
 
 def setter_calls() -> Iterator[tuple[Key, Call]]:
     """Yield the statements so far that look as if they change a setting, each with the key of its function."""
-    every, line = _all_facts(), _current_line()
+    every = _all_facts()
+    line = _current_line()
     for facts in every:
         for call in facts.setters:
             if (facts is not every[-1] or call.node.lineno < line) and (key := key_of(call.names)):
@@ -130,7 +131,8 @@ def arguments_of(call: Call) -> tuple[list[Any], dict[str, Any], list[Any]] | No
 
     Arguments are evaluated again, which is only harmless if they call nothing but simple conversions.
     """
-    main, node = attributes_of(sys.modules["__main__"]), call.node
+    main = attributes_of(sys.modules["__main__"])
+    node = call.node
     parts = [*node.args, *(each.value for each in node.keywords)]
     decorated = [main.get(call.decorated)] if call.decorated else []
     inner = [it for it in top_level(ast.List(parts, ast.Load())) if isinstance(it, ast.Call | ast.NamedExpr)]
@@ -200,9 +202,10 @@ def top_level(node: ast.AST) -> Iterator[ast.AST]:
 def _homes(modules: int, cells: int) -> dict[int, Key]:
     homes: dict[int, Key] = {}
     for name in (*loaded_modules(), *imported_modules()[0]):
-        for attribute, value in [*attributes_of(sys.modules.get(name)).items()] if name != "builtins" else ():
-            if has_identity(value) and not attribute.startswith("__"):
-                homes.setdefault(id(value), (name, attribute))
+        if name != "builtins":
+            for attribute, value in [*attributes_of(sys.modules.get(name)).items()]:
+                if has_identity(value) and not attribute.startswith("__"):
+                    homes.setdefault(id(value), (name, attribute))
     return homes
 
 
@@ -227,7 +230,8 @@ def _all_facts() -> list[_Facts]:
 
 def _current_line() -> int:
     """Return the line that the script or the notebook's cell is running."""
-    frame, line = sys._current_frames().get(threading.main_thread().ident or 0), sys.maxsize
+    frame = sys._current_frames().get(threading.main_thread().ident or 0)
+    line = sys.maxsize
     while frame is not None:
         if frame.f_globals is attributes_of(sys.modules.get("__main__")) and frame.f_code.co_name == "<module>":
             line = frame.f_lineno

@@ -11,11 +11,13 @@ MISSING: Final = b"missing"
 LIBRARY_PATH: Final = "DYLD_LIBRARY_PATH" if sys.platform == "darwin" else "LD_LIBRARY_PATH"
 # On the nodes of `Executor.cluster`, SETUP holds the digest of `setup`. OF_SETUP holds a digest for each variable that
 # `setup` has set. A call that reads a variable or runs a command depends on SETUP instead of these variables.
-SETUP, OF_SETUP = "PENSTOCK_SETUP", "PENSTOCK_OF_SETUP"
+SETUP = "PENSTOCK_SETUP"
+OF_SETUP = "PENSTOCK_OF_SETUP"
 PATH_BEFORE: Final = "PENSTOCK_PATH_BEFORE_SETUP"
 LIBRARY_PATH_BEFORE: Final = "PENSTOCK_LIBRARY_PATH_BEFORE_SETUP"
 # These have the directories that `setup` has put into PYTHONPATH, and the warnings that workers pass on to the program.
-SETUP_PATH, SETUP_WARNINGS = "PENSTOCK_SETUP_PATH", "PENSTOCK_SETUP_WARNINGS"
+SETUP_PATH = "PENSTOCK_SETUP_PATH"
+SETUP_WARNINGS = "PENSTOCK_SETUP_WARNINGS"
 SETUP_FILES: Final = "PENSTOCK_SETUP_FILES"  # a packed record of the files that `setup` has used, in hexadecimal
 # The pool or the batch system sets these variables, or they differ in every session.
 VOLATILE: Final = re.compile(

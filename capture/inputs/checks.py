@@ -58,7 +58,9 @@ class InputCheck:
     """
 
     def __init__(self, view: Viewpoint, warn: Callable[[str], None], writers: Mapping[str, Future[Any]]) -> None:
-        self._view, self._warn, self._writers = view, warn, writers
+        self._view = view
+        self._warn = warn
+        self._writers = writers
         self._is_same = cache(self._compare)
         self._refresh = cache(system.refresh_status)
         self._of_setup = cache(self._changed_file_of_setup)
@@ -71,7 +73,8 @@ class InputCheck:
         """
         records = {data: Record.unpack(data) for data in {*packed}}
         found = {data: self._of_reads(record) for data, record in records.items()}
-        verdicts, writers = [Verdict(found[data]) for data in packed], dict[str, list[tuple[int, bool]]]()
+        verdicts = [Verdict(found[data]) for data in packed]
+        writers = dict[str, list[tuple[int, bool]]]()
         written = {data: [it for it in record.inputs if it[0] == WRITTEN] for data, record in records.items()}
         for index, data in enumerate(packed):
             if written[data]:
@@ -154,7 +157,8 @@ class InputCheck:
 
         In a copy of a project, an absolute path may have come from `__file__`, or may still lead to the original.
         """
-        ours, theirs = self._view.directory, record.directory
+        ours = self._view.directory
+        theirs = record.directory
         if not os.path.isabs(name):
             return [os.path.join(ours, name)]
         if not theirs or theirs == ours or not name.startswith((theirs + os.sep, theirs + "\0")):

@@ -58,7 +58,8 @@ def used_by_command(event: str, about: tuple[Any, ...]) -> tuple[list[str], list
     shell = words if event == "os.system" else [after for word, after in pairwise(words) if word == "-c"]
     found = _programs_in("\n".join([" ".join(parts), *shell]))
     names += found.values()
-    texts, seen = [*words], {*names}
+    texts = [*words]
+    seen = {*names}
     for name in names:  # The list grows while the scripts are read.
         if len(texts) - len(words) < SCRIPTS_MAX and (text := _script(name)):
             texts.append(text)
@@ -127,10 +128,11 @@ def _named_in_elf(path: str, stamp: Stamp) -> _Named:
 
 def _paths_among(strings: Mapping[str, list[str]], places: Sequence[str]) -> Iterator[str]:
     """Yield the strings that may be paths. A program has too many strings to ask the file system about each."""
-    for place in {*places} if strings else ():
-        with suppress(OSError):
-            for start in ["", "..", *os.listdir(place or ".")]:
-                yield from (os.path.join(place, it) for it in strings.get(start, ()))
+    if strings:
+        for place in {*places}:
+            with suppress(OSError):
+                for start in ["", "..", *os.listdir(place or ".")]:
+                    yield from (os.path.join(place, it) for it in strings.get(start, ()))
 
 
 def _programs_in(text: str) -> dict[str, str]:

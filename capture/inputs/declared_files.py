@@ -30,7 +30,8 @@ class FileDigests:
 
     def parts(self, paths: Sequence[str], directory: str) -> dict[str, bytes]:
         """Return the part of a fingerprint for each file. Raises Doubt."""
-        parts, new = {}, dict[str, list[Any]]()
+        parts = {}
+        new = dict[str, list[Any]]()
         for path in paths:
             with doubting(label := f"the file {os.path.relpath(path, directory)}"):
                 system.refresh_status(path)

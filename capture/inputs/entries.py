@@ -11,7 +11,8 @@ from typing import Any, Self
 
 class _StandIn:
     def __init__(self, real: Any, note: Callable[[FrameType, Any], None]) -> None:
-        self._real, self._note = real, note
+        self._real = real
+        self._note = note
 
     def __getattr__(self, name: str) -> Any:
         return getattr(object.__getattribute__(self, "_real"), name)

@@ -36,7 +36,8 @@ class Footprint:
     """What one call has used so far. `directory` is its working directory, and `hashes` is as for `state_of`."""
 
     def __init__(self, directory: str, hashes: bool = True) -> None:
-        self.directory, self._hashes = directory, hashes
+        self.directory = directory
+        self._hashes = hashes
         self.began_ns = time.time_ns()
         self.inputs: Inputs = {}  # each with its state when the call first used it
         self.kept: set[tuple[int, str]] = set()  # the inputs of cached functions, late imports and the initializer
@@ -58,10 +59,11 @@ class Footprint:
 
     def add(self, kind: int, path: str, is_kept: bool = False) -> None:
         """Note that the call is about to read, test or list a path."""
-        for link in self.links.keys() & {*_with_parents(path)} if self.links else ():  # The link may be temporary.
-            path = self.links[link] + path.removeprefix(link)
-            self.absolute.update([path.partition("\0")[0]] if self.links[link] in self.absolute else [])
-            break
+        if self.links:
+            for link in self.links.keys() & {*_with_parents(path)}:  # The link may be temporary.
+                path = self.links[link] + path.removeprefix(link)
+                self.absolute.update([path.partition("\0")[0]] if self.links[link] in self.absolute else [])
+                break
         if path in self.written or not is_data(path, self.directory):
             return
         if (kind, path) not in self.inputs:

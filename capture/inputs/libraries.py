@@ -45,7 +45,8 @@ _REQUIREMENT: Final = re.compile(r"^Requires-Dist: *([\w.-]+)(.*)", re.MULTILINE
 def libraries_of(names: frozenset[str], loaded: int) -> Inputs:
     """Return the distributions that these modules import, directly or indirectly. `loaded` is `len(sys.modules)`."""
     tops = _foreign(_imported_through(names))
-    waiting, found = [name for top in tops for name in _providers(top)], _unversioned(tops)
+    waiting = [name for top in tops for name in _providers(top)]
+    found = _unversioned(tops)
     while waiting:
         if (LIBRARY, name := waiting.pop()) not in found and not name.startswith(_PACKAGE):
             metadata = _installed()[name]
@@ -65,7 +66,8 @@ def libraries_of(names: frozenset[str], loaded: int) -> Inputs:
 def unwatched_in(names: frozenset[str], loaded: int) -> tuple[str, ...]:
     """Return the libraries behind these modules that can read files without Python's help."""
     tops = _imported_through(names)
-    found, seen = {top.lstrip("_") for top in tops} & {"sqlite3", "dbm", "shelve", "ctypes"}, {*_WATCHED}
+    found = {top.lstrip("_") for top in tops} & {"sqlite3", "dbm", "shelve", "ctypes"}
+    seen = {*_WATCHED}
     waiting = [name for top in _foreign(tops) for name in _providers(top)]
     while waiting:
         if (name := waiting.pop()) not in seen and not name.startswith(_PACKAGE):
@@ -116,11 +118,13 @@ def compiled_files(directories: Collection[str], has_sources: bool) -> dict[str,
 
 def _unversioned(tops: set[str]) -> Inputs:
     """Return the loaded files of those libraries that have no metadata, and therefore no version."""
-    tops, found = {top for top in tops if not _providers(top)}, Inputs()
-    for name, module in sys.modules.copy().items() if tops else ():
-        path = attributes_of(module).get("__file__") if name.partition(".")[0] in tops else None
-        if isinstance(path, str) and "-packages/" in path and os.path.isfile(path):
-            found[READ, path] = state_of(READ, path) if _is_older(path) else UNKNOWN
+    tops = {top for top in tops if not _providers(top)}
+    found = Inputs()
+    if tops:
+        for name, module in sys.modules.copy().items():
+            path = attributes_of(module).get("__file__") if name.partition(".")[0] in tops else None
+            if isinstance(path, str) and "-packages/" in path and os.path.isfile(path):
+                found[READ, path] = state_of(READ, path) if _is_older(path) else UNKNOWN
     return found
 
 
@@ -158,7 +162,8 @@ def _tops_of(name: str) -> frozenset[str]:
 @lru_cache(maxsize=1_000)
 def _imported_by(name: str, loaded: int) -> list[str]:
     """Return the distributions that a distribution requires, its loaded extras, and those that its modules hold."""
-    found, tops = [], _tops_of(name)
+    found = []
+    tops = _tops_of(name)
     for required, condition in _REQUIREMENT.findall(text_in(_installed()[name], "METADATA")):
         other = canonical(required)
         if other in _installed() and ("extra" not in condition or any(map(sys.modules.get, _tops_of(other)))):

@@ -34,7 +34,8 @@ class Findings:
         self.modules: set[str] = set()
         self.mapped: set[str] = set()  # the files that arrays can write to
         self.code: list[Any] = []  # the user's functions and classes that were not followed
-        waiting, seen = deque(values), dict[int, object]()
+        waiting = deque(values)
+        seen = dict[int, object]()
         while waiting and len(seen) < OBJECTS_MAX:
             value = waiting.popleft()
             if issubclass(cls := type(value), str):
@@ -75,7 +76,8 @@ class Findings:
         return [cls, *_referents(value)]
 
     def _used_by(self, function: FunctionType) -> Iterator[Any]:
-        codes, imported = [*codes_in(function.__code__)], imports_of(function.__code__)
+        codes = [*codes_in(function.__code__)]
+        imported = imports_of(function.__code__)
         names = {name for code in codes for name in code.co_names if not name.startswith("__")}
         self.modules |= imported
         yield from _attached(function)
@@ -92,7 +94,8 @@ def user_state() -> int:
     """Return a hash that changes when an object is stored anywhere in the globals of the user's modules."""
     namespaces = [*_user_namespaces(len(sys.modules)), attributes_of(sys.modules.get("__main__"))]
     waiting = deque(each for namespace in namespaces if is_users(namespace) for each in _values_in(namespace))
-    parts, seen = [hash((*map(id, waiting),))], {*map(id, namespaces)}
+    parts = [hash((*map(id, waiting),))]
+    seen = {*map(id, namespaces)}
     while waiting and len(seen) < OBJECTS_MAX:
         value = waiting.popleft()
         if (cls := type(value)) in _LEAVES or id(value) in seen or issubclass(cls, ModuleType) or _is_opaque(cls):
@@ -101,7 +104,12 @@ def user_state() -> int:
         if cls in _CONTAINERS and len(value) > OBJECTS_MAX:
             parts.append(len(value))
         elif not issubclass(cls, type) or _is_users_code(value):
-            look = _attached if cls is FunctionType else gc.get_referents if cls in _CONTAINERS else _referents
+            if cls is FunctionType:
+                look = _attached
+            elif cls in _CONTAINERS:
+                look = gc.get_referents
+            else:
+                look = _referents
             inside = _in_class(value) if issubclass(cls, type) else look(value)
             parts.append(hash((*map(id, inside),)))
             waiting += () if _LEAVES.issuperset(map(type, inside)) else inside

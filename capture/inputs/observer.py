@@ -95,7 +95,12 @@ class Observer:
         plain = mpi.File
 
         def Open(cls: Any, comm: Any, filename: Any, amode: int = mpi.MODE_RDONLY, info: Any = mpi.INFO_NULL) -> Any:
-            flags = os.O_WRONLY if amode & mpi.MODE_WRONLY else os.O_RDWR if amode & mpi.MODE_RDWR else os.O_RDONLY
+            if amode & mpi.MODE_WRONLY:
+                flags = os.O_WRONLY
+            elif amode & mpi.MODE_RDWR:
+                flags = os.O_RDWR
+            else:
+                flags = os.O_RDONLY
             name = _FILE_SYSTEM.sub("", os.fsdecode(filename))
             if not (amode & mpi.MODE_DELETE_ON_CLOSE and amode & mpi.MODE_CREATE):
                 _noting(self._opened, sys._getframe(1), name, flags)
@@ -154,17 +159,20 @@ class Observer:
 
     def _listed(self, frame: FrameType, event: str, about: tuple[Any, ...]) -> None:
         if event == "glob.glob/2":
-            directory, pattern = about[2], os.fsdecode(about[0]).rstrip("/")
+            directory = about[2]
+            pattern = os.fsdecode(about[0]).rstrip("/")
             if about[3] is not None:
                 directory = os.path.join(os.path.realpath(f"/dev/fd/{about[3]}"), os.fsdecode(directory or ""))
         elif "glob" in event:
-            directory, pattern = about[0], ("**/" if event.endswith("rglob") else "") + os.fspath(about[1]).rstrip("/")
+            directory = about[0]
+            pattern = ("**/" if event.endswith("rglob") else "") + os.fspath(about[1]).rstrip("/")
             if frame.f_locals.get("case_sensitive") is False:
                 pattern = "/".join(part if part in ("**", ".", "..") else "*" for part in pattern.split("/"))
         elif _is_globbing(frame):
             return
         else:
-            directory, pattern = about[0], "*"
+            directory = about[0]
+            pattern = "*"
         for footprint, is_kept in self._each(frame):
             footprint.add(LISTED, _listing(footprint, directory or ".", pattern), is_kept)
 
@@ -182,8 +190,9 @@ class Observer:
             elif event == "sqlite3.connect":
                 name = os.fsdecode(about[0])
                 name = unquote(re.sub(r"^file:(//(?=/))?|\?.*", "", name)) if name.startswith("file:") else name
-                for each in (name, f"{name}-wal") if name not in ("", ":memory:") else ():
-                    footprint.name(path_in(footprint, each), is_kept)
+                if name not in ("", ":memory:"):
+                    for each in (name, f"{name}-wal"):
+                        footprint.name(path_in(footprint, each), is_kept)
                 footprint.has_database |= name not in ("", ":memory:")
             else:
                 footprint.hides_reads = footprint.may_write = True
@@ -218,15 +227,22 @@ class Observer:
         for footprint, is_kept in self._each(frame):
             name = os.path.expanduser(os.fsdecode(name))
             is_mapping = library in _MAPPING_LIBRARIES
-            footprint.hides_reads, footprint.may_write = footprint.hides_reads or is_mapping, True
+            footprint.hides_reads = footprint.hides_reads or is_mapping
+            footprint.may_write = True
             if is_mapping and glob.has_magic(name):
                 footprint.add(LISTED, _listing(footprint, ".", name), is_kept)
-            more = glob.glob(name, recursive=True) if is_mapping else _linked_in_hdf5(name) if library == "h5py" else ()
+            if is_mapping:
+                more = glob.glob(name, recursive=True)
+            elif library == "h5py":
+                more = _linked_in_hdf5(name)
+            else:
+                more = ()
             for each in [name, *more]:
                 footprint.name(path_in(footprint, each), is_kept)
 
     def _watch_variables(self) -> None:
-        observer, plain = self, type(os.environ)
+        observer = self
+        plain = type(os.environ)
 
         def __getitem__(self: Any, name: Any) -> str:
             _noting(observer._looked_up, sys._getframe(1), os.fsdecode(name) if type(name) is bytes else name)
@@ -267,23 +283,27 @@ class Observer:
 
     def variables(self, names: Sequence[str | None]) -> Inputs:
         """Return the inputs for some variables, as the program would see them."""
-        counted, found = [each for each in names if isinstance(each, str) and not VOLATILE.match(each)], Inputs()
+        counted = [each for each in names if isinstance(each, str) and not VOLATILE.match(each)]
+        found = Inputs()
         if any(_OF_JOB_SIZE.match(str(each)) for each in names):
             found[VARIABLE, JOB_SIZE] = None, MISSING
-        for each in [SETUP, *counted] if counted else ():
-            digest = digest_of_variable(each, self._original(each))
-            if digest.hex() in (self._original(OF_SETUP) or ""):
-                found[VARIABLE, FROM_SETUP + each] = None, MISSING
-                continue
-            if each.startswith(IN_PATH):
-                path = self._original(PATH_BEFORE) or self._original("PATH")
-                digest = digest_of_program(each.removeprefix(IN_PATH), path)
-            elif each.startswith(IN_LIBRARY_PATH):
-                path = self._original(LIBRARY_PATH_BEFORE if self._original(SETUP) else LIBRARY_PATH)
-                digest = digest_of_text(library_file(each.removeprefix(IN_LIBRARY_PATH), path or ""))
-            elif each.endswith("*"):
-                digest = digest_of_variables(each[:-1], {it: self._original(it) for it in {*os.environ, *self._set}})
-            found[VARIABLE, each] = None, digest
+        if counted:
+            for each in [SETUP, *counted]:
+                digest = digest_of_variable(each, self._original(each))
+                if digest.hex() in (self._original(OF_SETUP) or ""):
+                    found[VARIABLE, FROM_SETUP + each] = None, MISSING
+                    continue
+                if each.startswith(IN_PATH):
+                    path = self._original(PATH_BEFORE) or self._original("PATH")
+                    digest = digest_of_program(each.removeprefix(IN_PATH), path)
+                elif each.startswith(IN_LIBRARY_PATH):
+                    path = self._original(LIBRARY_PATH_BEFORE if self._original(SETUP) else LIBRARY_PATH)
+                    digest = digest_of_text(library_file(each.removeprefix(IN_LIBRARY_PATH), path or ""))
+                elif each.endswith("*"):
+                    digest = digest_of_variables(
+                        each[:-1], {it: self._original(it) for it in {*os.environ, *self._set}}
+                    )
+                found[VARIABLE, each] = None, digest
         return found
 
     def _original(self, name: str) -> str | None:
@@ -348,9 +368,10 @@ def _wrap(watchers: dict[Any, Callable[[FrameType, Any], None]]) -> None:
         abilities.update([wrappers[id(each)] for each in abilities if id(each) in wrappers])
     for module_name, module in sys.modules.copy().items():
         namespace = attributes_of(module)
-        for name in [function.__name__ for function in watchers] if module_name != "posix" else ():
-            if id(namespace.get(name)) in wrappers:
-                namespace[name] = wrappers[id(namespace[name])]
+        if module_name != "posix":
+            for name in [function.__name__ for function in watchers]:
+                if id(namespace.get(name)) in wrappers:
+                    namespace[name] = wrappers[id(namespace[name])]
 
 
 def _watched(function: Callable[..., Any], watcher: Callable[[FrameType, Any], None]) -> Callable[..., Any]:

@@ -41,7 +41,8 @@ class Origin(Enum):
 
 def is_users(namespace: dict[str, Any]) -> bool:
     """Return whether these globals belong to the user's code."""
-    name, path = str(namespace.get("__name__")), namespace.get("__file__")
+    name = str(namespace.get("__name__"))
+    path = namespace.get("__file__")
     if name == "__main__":
         return f"{_PACKAGE}." not in str(namespace.get("__package__"))
     top = name.partition(".")[0]
@@ -52,7 +53,8 @@ def origin_of(frame: FrameType | None) -> Origin:
     """Return on whose behalf the code in this frame runs."""
     has_user = is_kept = is_importing = False
     while frame is not None:
-        namespace, function = frame.f_globals, frame.f_code.co_name
+        namespace = frame.f_globals
+        function = frame.f_code.co_name
         module = str(namespace.get("__name__"))
         if frame.f_code.co_filename.startswith("<frozen importlib"):
             if not has_user:
@@ -64,12 +66,17 @@ def origin_of(frame: FrameType | None) -> Origin:
             if not has_user:
                 return Origin.NOBODY
         elif is_users(namespace):
-            has_user, is_importing = True, False
+            has_user = True
+            is_importing = False
         elif not has_user and (module in _QUIET or function in _QUIET_FUNCTIONS):
             return Origin.NOBODY
         is_kept |= type(namespace.get(function)).__name__ == "_lru_cache_wrapper" or module == "linecache"
         frame = frame.f_back
-    return Origin.IMPORT if is_importing else Origin.KEPT if is_kept else Origin.CALL
+    if is_importing:
+        return Origin.IMPORT
+    if is_kept:
+        return Origin.KEPT
+    return Origin.CALL
 
 
 @lru_cache(maxsize=10_000)

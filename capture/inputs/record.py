@@ -27,7 +27,9 @@ from ..code.variables import LIBRARY_PATH, MISSING, digest_of_text
 
 # The kinds of inputs. The name of a LISTED input is a directory, a null character, and a glob pattern.
 READ, WRITTEN, TESTED, MEASURED, LISTED, VARIABLE, LIBRARY, LINK, ALLOWED = range(9)
-DIRECTORY, FILE, UNREADABLE = b"directory", b"file", b"unreadable"
+DIRECTORY = b"directory"
+FILE = b"file"
+UNREADABLE = b"unreadable"
 HASHED_BYTES: Final = 256 << 20  # A larger file counts as changed as soon as its stamp differs.
 SMALL_BYTES: Final = 1 << 20
 _END: Final = b"\0inputs"  # No pickle ends like this.
@@ -45,7 +47,8 @@ JOB_SIZE_WARNING: Final = (
     "a call does not get the whole batch job, so variables such as SLURM_NTASKS, and mpiexec or srun without a number, "
     "may give it only one rank: write the number, as in `srun -n 8`, or `mpiexec -n 8` for the call's own nodes"
 )
-IN_SUBPROCESS, IN_COMPILED = f"{UNWATCHED}its subprocesses", f"{UNWATCHED}its compiled code"
+IN_SUBPROCESS = f"{UNWATCHED}its subprocesses"
+IN_COMPILED = f"{UNWATCHED}its compiled code"
 
 Stamp = tuple[int, int, int, int]  # a file's size, modification time, change time and inode
 # An equal stamp proves that a file is unchanged. Otherwise the digest decides, and an empty digest matches nothing.

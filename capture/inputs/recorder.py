@@ -83,7 +83,8 @@ class Recorder:
     """
 
     def __init__(self, private: str) -> None:
-        self.project, self.is_portable = "", False
+        self.project = ""
+        self.is_portable = False
         self._private = private
         self._open: list[Recording] = []
         self._between: Footprint | None = None  # what start hooks and calls without reuse have used
@@ -91,7 +92,8 @@ class Recorder:
         self._held: Inputs = {}  # the files that arguments have named, and that may have stayed in memory
         self._shared_outputs: list[str] = []  # the files that the initializer has opened for the calls to write to
         self._absolute: set[str] = set()
-        self._fills, self._is_spoiled = 0, False
+        self._fills = 0
+        self._is_spoiled = False
         self._compiled: Inputs = {}
         self._scanned = 0, 0
         self._functions: dict[str, tuple[frozenset[str], set[str], frozenset[str]]] = {}  # from `Findings`, by key
@@ -127,7 +129,8 @@ class Recorder:
             self._inherit(between)
         if (known := self._functions.get(recording.key)) is None:
             if len(self._functions) >= CACHED_MAX:
-                self._functions, self._constants = {}, {}
+                self._functions = {}
+                self._constants = {}
             found = Findings(functions, follows_code=True)
             known = self._functions[recording.key] = frozenset(found.modules), found.strings, frozenset(found.mapped)
         modules, recording.strings, recording.mapped = known
@@ -135,17 +138,20 @@ class Recorder:
             given = Findings(arguments, follows_code=False)
             modules = modules.union(given.modules, Findings(given.code, follows_code=True).modules)
             self._name(recording, given.strings, are_arguments=True)
-        recording.began_s, recording.modules = time.perf_counter(), modules
-        for path in recording.mapped - self._mapped.keys() if recording.mapped else ():
-            self._mapped[path] = state_of_mapped(path)
+        recording.began_s = time.perf_counter()
+        recording.modules = modules
+        if recording.mapped:
+            for path in recording.mapped - self._mapped.keys():
+                self._mapped[path] = state_of_mapped(path)
         if self._compiled or unwatched_in(modules, len(sys.modules)):
             self._name_constants(recording)
 
     def record(self, recording: Recording, is_final: bool = True) -> bytes:
         """Return the packed record of what a call has used so far, or b"" if that is nothing."""
-        for other in [*self._open] if len(self._open) > 1 else ():
-            if other is not recording and other.footprint is not None:
-                self._inherit(other.footprint)
+        if len(self._open) > 1:
+            for other in [*self._open]:
+                if other is not recording and other.footprint is not None:
+                    self._inherit(other.footprint)
         if self._scanned != (scanned := (len(sys.modules), len(self._observer.compiled))):
             self._scanned = scanned
             self._scan_compiled()
@@ -165,7 +171,9 @@ class Recorder:
 
     def resume(self, recording: Recording, packed: bytes) -> None:
         """Add a record of an earlier attempt, or of another rank of the same job."""
-        record, footprint, earlier = Record.unpack(packed), self._footprint(recording), recording.earlier or {}
+        record = Record.unpack(packed)
+        footprint = self._footprint(recording)
+        earlier = recording.earlier or {}
         for kind, name, state in record.inputs:
             if kind not in (VARIABLE, LIBRARY):
                 footprint.absolute.update([name.partition("\0")[0]] if os.path.isabs(name) else [])
@@ -174,7 +182,8 @@ class Recorder:
                 footprint.write(name)
             else:
                 earlier[kind, name] = state
-        recording.earlier, recording.is_incomplete = earlier, recording.is_incomplete or record.is_incomplete
+        recording.earlier = earlier
+        recording.is_incomplete = recording.is_incomplete or record.is_incomplete
 
     def is_stale(self) -> bool:
         """Return whether this process should be replaced, because it may hold the old contents of a file.
@@ -194,9 +203,10 @@ class Recorder:
         if not found and (is_input or self._between is not None):
             between = self._between = self._between or Footprint(os.getcwd(), hashes=False)
             found = [between] if len(between.inputs) + len(between.written) + len(between.ignored) < BETWEEN_MAX else []
-        for footprint in found if is_input else ():
-            if footprint.user_state is None:
-                footprint.user_state = user_state()
+        if is_input:
+            for footprint in found:
+                if footprint.user_state is None:
+                    footprint.user_state = user_state()
         return found
 
     def _footprint(self, recording: Recording) -> Footprint:
@@ -250,7 +260,8 @@ class Recorder:
             footprint.add_directories(only_unused=True)
         for path in recording.mapped:  # Nobody knows which part a call has written, so each call must run again.
             if self._mapped[path] is None or self._mapped[path] != state_of_mapped(path):
-                self._mapped[path], recording.earlier = None, {**(recording.earlier or {}), (MEASURED, path): UNKNOWN}
+                self._mapped[path] = None
+                recording.earlier = {**(recording.earlier or {}), (MEASURED, path): UNKNOWN}
 
     def _inherit(self, footprint: Footprint) -> None:
         """Let later calls inherit the inputs that a call may have left in memory."""
@@ -270,7 +281,8 @@ class Recorder:
             if kept or outputs:
                 self._inherited = {key: it for key, it in (self._inherited | kept).items() if key not in outputs}
                 self._absolute |= footprint.absolute
-                self._fills, self._usual = self._fills + 1, {}
+                self._fills = self._fills + 1
+                self._usual = {}
 
     def _scan_compiled(self) -> None:
         directory = self.project or os.getcwd()
@@ -281,10 +293,8 @@ class Recorder:
             if (path := library_file(name)) and is_data(path, directory):
                 found.setdefault(path, False)
                 with self._lock:
-                    self._compiled, self._usual = (
-                        self._observer.variables([IN_LIBRARY_PATH + name]) | self._compiled,
-                        {},
-                    )
+                    self._compiled = self._observer.variables([IN_LIBRARY_PATH + name]) | self._compiled
+                    self._usual = {}
         with self._lock:
             for path, is_replaced in found.items():
                 if (READ, path) not in self._compiled and is_data(path, directory) and os.path.isfile(path):
@@ -292,7 +302,8 @@ class Recorder:
                     self._usual = {}
 
     def _packed(self, recording: Recording, own: Inputs) -> bytes:
-        found, absolute = dict(own), self._absolute | (recording.footprint.absolute if recording.footprint else set())
+        found = dict(own)
+        absolute = self._absolute | (recording.footprint.absolute if recording.footprint else set())
         older = [self._inherited, recording.earlier or {}, {key: self._held[key] for key in own if key in self._held}]
         if VERSIONED not in recording.key:
             older += [libraries_of(recording.modules, len(sys.modules)), self._compiled]

@@ -106,7 +106,9 @@ class Contents(Digester):
         self.containers: list[Any] = []  # the small dictionaries, lists, sets and arrays, which are cheap to watch
         self.arrays: list[Any] = []
         self.value = value
-        self.key, self._homes, self._is_rough = key, homes, is_rough
+        self.key = key
+        self._homes = homes
+        self._is_rough = is_rough
         self._in_library = 0
         try:
             self.result = ABSENT if value is MISSING else self.digest(value)[:16]
@@ -135,7 +137,8 @@ class Contents(Digester):
         return self._of_instance(value)
 
     def _of_instance(self, value: Any) -> bytes:
-        cls, found = type(value), None
+        cls = type(value)
+        found = None
         if cls.__module__ == "numpy" and cls.__name__ in ("memmap", "ndarray"):
             if getattr(value, "filename", None) is not None or (self._is_rough and not value.dtype.hasobject):
                 return hashed(f"mapped {getattr(value, 'filename', '')} {value.dtype} {value.shape}", ())
@@ -147,7 +150,8 @@ class Contents(Digester):
                 return hashed(f"view of {home} {place}", [self.digest(value.base)])
         if cls is CACHE:
             self.code.append(value)
-        is_library, before = not holds_data(cls), (dict(self.references), dict(self.kept))
+        is_library = not holds_data(cls)
+        before = (dict(self.references), dict(self.kept))
         self._in_library += is_library
         try:
             if not _belongs_to_process(value):
@@ -183,7 +187,8 @@ class Contents(Digester):
             return self.of_all(name, value.__bases__, *members) if value.__module__ == "__main__" else hashed(name, ())
         if (table := dispatch_table(value)) is not None:
             return self.of_all("dispatch", *table.items())
-        code, namespace = drop_random_hash(value.__code__), value.__globals__
+        code = drop_random_hash(value.__code__)
+        namespace = value.__globals__
         module = namespace.get("__name__")
         parts: list[Any] = [value.__defaults__, value.__kwdefaults__, *map(cell_value, value.__closure__ or ())]
         self.containers.append(vars(value))

@@ -165,7 +165,8 @@ class Digester(ABC):
             case "torch", "Tensor" | "Parameter" if str(value.layout) == "torch.strided" and not (
                 value.is_quantized or value.is_meta or value.is_nested
             ):
-                torch, form = sys.modules["torch"], (cls, value.dtype, value.shape, value.stride(), value.device)
+                torch = sys.modules["torch"]
+                form = (cls, value.dtype, value.shape, value.stride(), value.device)
                 flat = torch.empty(value.numel(), dtype=value.dtype, device="cpu").copy_(value.detach().reshape(-1))
                 data = sha256(flat.view(torch.uint8).numpy() if len(flat) else b"").digest()
                 return self.of_all(str(form), data, value.requires_grad, value.is_leaf and value.grad, vars(value))

@@ -30,7 +30,9 @@ def _without_seed(cells: int) -> dict[str, bool]:
     for text in script_texts():
         with suppress(SyntaxError, ValueError):
             nodes += ast.walk(ast.parse(text))
-    targets, owners, seeded = set[ast.Name](), set[ast.AST](), set[str]()
+    targets = set[ast.Name]()
+    owners = set[ast.AST]()
+    seeded = set[str]()
     for node in nodes:
         match node:
             case ast.Assign([ast.Name() as target], value) | ast.AnnAssign(

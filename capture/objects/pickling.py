@@ -79,7 +79,8 @@ class Findings:
         # The functions, classes, modules and keys of imported objects in the call. Closures of one code count once.
         self.roots: dict[object, Any] = {}
         self.imports_tasks = False  # true if a copy of the globals of a task could not be pickled
-        self.sends_mapped, self.writes_mapped = sends_mapped, writes_mapped
+        self.sends_mapped = sends_mapped
+        self.writes_mapped = writes_mapped
         self.given: Collection[int] = ()  # the ids of the arguments in the pickle that is being made
         self.reseeded: set[int] = set()  # the ids of the generators that workers seed again
         self.evaluates_hints: Callable[[], bool] = lambda: False  # whether the function may evaluate annotations
@@ -144,7 +145,8 @@ class Findings:
 
     def collect_hinted(self) -> list[Reduced]:
         """Return stand-ins that set the globals which string annotations name, if the call may evaluate them."""
-        found, names = list[Reduced](), self._list_hinted() - self._sent
+        found = list[Reduced]()
+        names = self._list_hinted() - self._sent
         if not names or not self.evaluates_hints():
             return found
         while names:
@@ -169,7 +171,8 @@ class Findings:
         names = {name for each in codes_in(code) for name in each.co_names}
         if not self.sends_state or self._is_trying or not ("globals" in names or {"modules", "__name__"} <= names):
             return {}
-        found, trial = {}, Findings(sends_state=True)
+        found = {}
+        trial = Findings(sends_state=True)
         trial._is_trying = True
         for name, value in self.main.copy().items():
             if not name.startswith("_") and not has_identity(value) and not isinstance(value, ModuleType):
@@ -223,7 +226,8 @@ def _imported_task(function: Any, findings: Findings) -> tuple[Any, ...] | None:
     A task hides its function from pickle. If the worker does not get the state of the task's module, the function
     travels with a copy of its globals, unless those cannot be pickled.
     """
-    module, name = str(function.__module__), str(getattr(function, "__qualname__", ""))
+    module = str(function.__module__)
+    name = str(getattr(function, "__qualname__", ""))
     home = attributes_of(sys.modules.get(module))
     if home is findings.main or not is_task(home.get(name)) or getattr(home[name], "function", None) is not function:
         return None
@@ -242,11 +246,14 @@ def _dump_function(function: Any, findings: Findings) -> Pickled:
     """Pickle a function. If the function is a global of `__main__`, unpickling makes it a global in the worker too."""
     # Behave like a forked worker: writes to a global `numpy.memmap` reach its file, but writes to a memmap that is
     # passed as an argument do not.
-    inner, bound = function, []
+    inner = function
+    bound = []
     if isinstance(function, functools.partial):
-        inner, bound = function.func, [*function.args, *function.keywords.values()]
+        inner = function.func
+        bound = [*function.args, *function.keywords.values()]
     findings.given = [*map(id, bound)]
-    before, findings.is_of_globals = findings.writes_mapped, True
+    before = findings.writes_mapped
+    findings.is_of_globals = True
     findings.writes_mapped |= isinstance(inner, FunctionType) and not any(map(_is_mapped, bound))
     try:
         name = getattr(function, "__qualname__", None)
@@ -254,7 +261,8 @@ def _dump_function(function: Any, findings: Findings) -> Pickled:
             function = Reduced(unpickling.keep, (name, findings.fingerprint(function), function))
         return _dump_with_hints(function, findings)
     finally:
-        findings.writes_mapped, findings.is_of_globals = before, False
+        findings.writes_mapped = before
+        findings.is_of_globals = False
 
 
 def dump_atoms(args: Sequence[Any], kwargs: Mapping[str, Any]) -> Pickled | None:
@@ -354,7 +362,9 @@ class _Pickler(reducers.Pickler):
     def __init__(self, findings: Findings, file: Any) -> None:
         buffers: list[memoryview] = []
         super().__init__(file, buffer_callback=functools.partial(_keep_in_band, buffers))
-        self._findings, self._file, self._buffers = findings, file, buffers
+        self._findings = findings
+        self._file = file
+        self._buffers = buffers
         self._parts: list[Pickled] = []
 
     def pickled(self, value: object) -> Pickled:
@@ -362,7 +372,8 @@ class _Pickler(reducers.Pickler):
         return Pickled(self._file.getvalue(), self._buffers, self._parts)
 
     def reducer_override(self, obj: Any) -> Any:
-        kind, findings = type(obj), self._findings
+        kind = type(obj)
+        findings = self._findings
         if kind is FunctionType or kind is CACHE:
             findings.roots[id(obj.__code__ if kind is FunctionType else obj)] = obj
             if reduced := _imported_task(obj, findings):
@@ -617,7 +628,8 @@ def _is_mapped(value: object) -> bool:
 
 def _mapped(array: Any, findings: Findings) -> tuple[Any, ...]:
     """Pickle a `numpy.memmap` as a position in its file, plus its contents for pools that cannot see the file."""
-    numpy, whole = sys.modules["numpy"], array
+    numpy = sys.modules["numpy"]
+    whole = array
     while isinstance(whole.base, numpy.memmap):
         whole = whole.base
     plain = array.view(numpy.ndarray)

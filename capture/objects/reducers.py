@@ -53,8 +53,9 @@ class PortablePickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle
         return super().reducer_override(obj)
 
     def _dynamic_function_reduce(self, function: FunctionType) -> Any:
-        for name in [it for code in codes_in(function.__code__) for it in code.co_names] if LAZY else ():
-            resolved(function.__globals__, name)
+        if LAZY:
+            for name in [it for code in codes_in(function.__code__) for it in code.co_names]:
+                resolved(function.__globals__, name)
         reduced = super()._dynamic_function_reduce(function)
         if LAZY:  # An import that fails matters only if the call uses it.
             slots = reduced[2][1]
@@ -117,7 +118,8 @@ class Pickler(PortablePickler):
         reduced = super().reducer_override(cls)
         if reduced is NotImplemented or len(reduced) < 6:
             return reduced
-        body, attributes = reduced[1][3], reduced[2][0]
+        body = reduced[1][3]
+        attributes = reduced[2][0]
         complete_class(cls, body, attributes)
         if annotations := _annotations(cls):  # cloudpickle sends lazy annotations only if they have been evaluated.
             for name in ("__annotate_func__", "__annotations_cache__", "__classdictcell__"):
@@ -157,7 +159,8 @@ def _parameter(parameter: Any) -> tuple[Any, ...]:
     if hasattr(parameter, "has_default") and parameter.has_default():
         options["default"] = parameter.__default__
     arguments = parameter.__name__, *getattr(parameter, "__constraints__", ())
-    made, registry = Reduced(functools.partial(parameter.__class__, **options), arguments), cloudpickle.cloudpickle
+    made = Reduced(functools.partial(parameter.__class__, **options), arguments)
+    registry = cloudpickle.cloudpickle
     state = None, {"__module__": parameter.__module__}
     return registry._lookup_class_or_track, (registry._get_or_create_tracker_id(parameter), made), state
 
@@ -166,8 +169,9 @@ def _must_be_lazy(value: Any) -> bool:
     """Return whether a bound is unresolved, or may need its own type parameter, as in `class Node[T: Node]`."""
     if isinstance(value, type):
         values: list[Any] = []
-        for parameter in vars(value).get("__type_params__", ()) if value.__module__ != "builtins" else ():
-            definitions.parameter_source(parameter, values)
+        if value.__module__ != "builtins":
+            for parameter in vars(value).get("__type_params__", ()):
+                definitions.parameter_source(parameter, values)
         return bool(values) or any(map(_must_be_lazy, vars(value).get("__orig_bases__", value.__bases__)))
     inner = value if type(value) is list else filter(None, (typing.get_origin(value), *typing.get_args(value)))
     return isinstance(value, Unresolved) or any(map(_must_be_lazy, inner))

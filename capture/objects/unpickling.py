@@ -212,7 +212,8 @@ def set_class(cls: type, state: tuple[Any, Any, str, bytes]) -> None:
     received = key, weakref.ref(namespace), fingerprint
     if _received.get(cls) != received:
         set_state(cls, own)
-        _received[cls], _classes[key] = received, cls
+        _received[cls] = received
+        _classes[key] = cls
     # `pickle` looks up classes by name in `__main__`, so add the class there.
     if cls.__module__ == "__main__" and cls.__qualname__ not in vars(namespace.module):
         vars(namespace.module)[cls.__qualname__] = cls

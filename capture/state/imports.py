@@ -41,7 +41,9 @@ class _Loader:
         return getattr(self._loader, name)
 
     def exec_module(self, module: Any) -> None:
-        name, module.__loader__, module.__spec__.loader = module.__spec__.name, self._loader, self._loader
+        name = module.__spec__.name
+        module.__loader__ = self._loader
+        module.__spec__.loader = self._loader
         self._loader.exec_module(module)
         for action in _waiting.pop(name, ()):
             action()

@@ -15,7 +15,9 @@ from ..objects.contents import Contents, is_own_module
 from .reach import uses_of
 from .settings import COVERED, NOT_REPEATED, SETTINGS, current_settings
 
-SETTING, VALUE, CALL = "setting", "value", "call"
+SETTING = "setting"
+VALUE = "value"
+CALL = "call"
 # A function with such a name is a setter only if its result is dropped, which bytecode does not readily show.
 _MAY_COMPUTE = re.compile(r"connect|add|remove|append|extend|update|set(diff|xor)1d|\w*seed\w*")
 

@@ -35,7 +35,8 @@ def configuration(module: object) -> Configuration:
                 found.append(
                     (name, "logging" if is_users else package, logger.level, logger.propagate, handlers, filters)
                 )
-    captures, factory = getattr(warnings.showwarning, "__module__", "") == "logging", logging.getLogRecordFactory()
+    captures = getattr(warnings.showwarning, "__module__", "") == "logging"
+    factory = logging.getLogRecordFactory()
     is_users = (home := getattr(factory, "__module__", "")) == "__main__" or is_own_module(home)
     return logging.getLevelNamesMapping(), found, captures, factory if is_users else None
 
@@ -75,7 +76,9 @@ def _configure_logger(name: str, level: int, propagates: bool, handlers: list[An
             handler = logging.StreamHandler(getattr(sys, target))
         else:  # Only the program may empty or rotate the file.
             handler = logging.FileHandler(target[0], encoding=target[1], delay=True)
-        handler.level, handler.formatter, handler.filters = own_level, formatter, filters
+        handler.level = own_level
+        handler.formatter = formatter
+        handler.filters = filters
         logger.addHandler(handler)
 
 

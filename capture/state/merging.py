@@ -22,7 +22,8 @@ class Gap:
     """
 
     def __init__(self, kind: str, substitute: bytes | None) -> None:
-        self.kind, self.substitute = kind, substitute
+        self.kind = kind
+        self.substitute = substitute
         self.filling = MISSING
 
 
@@ -34,7 +35,9 @@ class Filler:
     """
 
     def __init__(self, whole: set[int], is_replaced: bool, is_seeded: bool) -> None:
-        self._seen, self._is_replaced, self._is_seeded = whole, is_replaced, is_seeded
+        self._seen = whole
+        self._is_replaced = is_replaced
+        self._is_seeded = is_seeded
 
     def fill(self, own: Any, copy: Any) -> Any:
         if type(copy) is Gap:
@@ -114,12 +117,15 @@ def _has_only_attributes(cls: type) -> bool:
 
 def _update_function(own: FunctionType, copy: FunctionType) -> bool:
     if (table := dispatch_table(copy)) is not None:
-        for cls, implementation in table.items() if dispatch_table(own) is not None else ():
-            vars(own)["register"](cls, implementation)
+        if dispatch_table(own) is not None:
+            for cls, implementation in table.items():
+                vars(own)["register"](cls, implementation)
         return dispatch_table(own) is not None
     if own.__globals__ is not copy.__globals__ or own.__code__ != copy.__code__:
         return False
-    own.__defaults__, own.__kwdefaults__, own.__dict__ = copy.__defaults__, copy.__kwdefaults__, copy.__dict__
+    own.__defaults__ = copy.__defaults__
+    own.__kwdefaults__ = copy.__kwdefaults__
+    own.__dict__ = copy.__dict__
     for cell, other in zip(own.__closure__ or (), copy.__closure__ or (), strict=True):
         cell.cell_contents = own if other.cell_contents is copy else other.cell_contents
     return True

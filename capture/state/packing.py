@@ -60,7 +60,8 @@ class _ValuePickler(_Pickler):
             return view.__reduce__()
         if type(obj) is not FunctionType:
             return super().reducer_override(obj)
-        name, module = key_by_name(obj), str(obj.__globals__.get("__name__"))
+        name = key_by_name(obj)
+        module = str(obj.__globals__.get("__name__"))
         if name is not None and not (is_whole and name == self._contents.key):
             return super().reducer_override(obj)
         if (table := dispatch_table(obj)) is not None and is_whole:

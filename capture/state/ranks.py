@@ -113,8 +113,9 @@ class _Derived:
                     self._store(target, owner, is_derived or self._depends(value))
                 case ast.Expr(ast.Call(ast.Attribute(target, method), arguments)):
                     self._store(target, owner, is_derived or self._depends(node))
-                    for each in arguments if method[0].isupper() else ():  # `Bcast` and the like fill their buffers.
-                        self._store(each, owner, self._depends(target))
+                    if method[0].isupper():
+                        for each in arguments:  # `Bcast` and the like fill their buffers.
+                            self._store(each, owner, self._depends(target))
                 case (
                     ast.If(test)
                     | ast.While(test)
@@ -138,9 +139,11 @@ class _Derived:
 
     def _depends(self, node: ast.AST) -> bool:
         for each in (node, *top_level(node)) if isinstance(node, ast.Call) else ast.walk(node):
-            names, module = dotted(each.func if isinstance(each, ast.Call) else each), self._module
+            names = dotted(each.func if isinstance(each, ast.Call) else each)
+            module = self._module
             while len(names) > 1 and isinstance(inner := value_at((module, names[0])), ModuleType):
-                names, module = names[1:], inner.__name__
+                names = names[1:]
+                module = inner.__name__
             if isinstance(each, ast.alias) and each.name == "COMM_WORLD":
                 return True
             if names:
@@ -179,7 +182,9 @@ def kept_by_ranks(keys: Iterable[Key]) -> dict[Key, bool]:
     """Return the keys whose values a rank does not take from the program, each with whether that is certainly right."""
     if "mpi4py.MPI" not in sys.modules:
         return {}
-    suspects, changed, assigned = _suspects(), _changed(), assigned_keys()
+    suspects = _suspects()
+    changed = _changed()
+    assigned = assigned_keys()
     own = (key for key in keys if is_own_module(key[0]) and (has_identity(value_at(key)) or key not in assigned))
     text = "\n".join(map(os.fsdecode, script_texts()))
     called = Reach([it for it in map(value_at, called_keys()) if isinstance(it, type | FunctionType)], (), True)
@@ -240,7 +245,8 @@ def check_mpi_call(roots: Collection[Any], are_draws_watched: bool) -> None:
             f"the script uses MPI as a single rank, and the ranks of a call do not repeat that: if {example} "
             "depends on the rank or on the number of ranks, move it into the call"
         )
-    suspects, changed = _suspects(), {key for key in _changed() if not _is_communicator(value_at(key))}
+    suspects = _suspects()
+    changed = {key for key in _changed() if not _is_communicator(value_at(key))}
     for key in changed | {key[:2] for key in assigned_keys()}:
         name = ".".join(key)
         if key in changed and is_of_rank(key):

@@ -78,7 +78,8 @@ class Reach:
         self.libraries: set[str] = set()  # the top-level packages that the reached code uses, apart from the user's
         self.remembering: list[FunctionType] = []  # the functions that keep something from one call to the next
         self.subclasses: list[type] = []
-        self._homes, self._is_rough = homes_in(homes), is_rough
+        self._homes = homes_in(homes)
+        self._is_rough = is_rough
         self._waiting, self._seen = deque(roots), dict[object, object]()
         self._objects: set[str] = set()  # the modules whose attributes the code may read
         self._whole: set[str] = set()
@@ -134,7 +135,8 @@ class Reach:
                 self._waiting += Contents((), value, {}, is_rough=True).code
 
     def _visit_function(self, function: FunctionType) -> None:
-        namespace, module = function.__globals__, str(function.__globals__.get("__name__"))
+        namespace = function.__globals__
+        module = str(function.__globals__.get("__name__"))
         inner = (*map(cell_value, function.__closure__ or ()), vars(function).get("__wrapped__"))
         self._waiting += [each for each in inner if type(each) in (FunctionType, CACHE)]
         if module != "__main__" and not is_own_module(module):
@@ -218,7 +220,10 @@ def _is_setting(cls: type, name: str, value: Any) -> bool:
 
 @lru_cache(maxsize=10_000)
 def uses_of(code: CodeType) -> _Uses:
-    used, names, written, rebound = set[str](), set[str](), set[str](), set[str]()
+    used = set[str]()
+    names = set[str]()
+    written = set[str]()
+    rebound = set[str]()
     chains: list[list[str]] = []
     for each in codes_in(code):
         names.update(each.co_names, (it for it in each.co_consts if type(it) is str and it.isidentifier()))
@@ -248,7 +253,9 @@ def assignments_in(module: str) -> Assignments:
 
 @lru_cache(maxsize=10_000)
 def _assignments(module: str, *identity: int) -> Assignments:
-    names, of_process, of_moment = set[str](), set[str](), set[str]()
+    names = set[str]()
+    of_process = set[str]()
+    of_moment = set[str]()
     source = sources_of({module: sys.modules[module]}).get(module) if is_own_module(module) else None
     with suppress(SyntaxError, ValueError):
         for node in top_level(ast.parse(source.text if source else b"")):

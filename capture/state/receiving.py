@@ -95,10 +95,13 @@ class Comparison:
 
     def __init__(self, described: Mapping[str, Any], may_see_libraries: bool) -> None:
         self.differing: list[str] = []
-        self._waiting, self._modules, self._sees = dict(described["digests"]), described["modules"], may_see_libraries
+        self._waiting = dict(described["digests"])
+        self._modules = described["modules"]
+        self._sees = may_see_libraries
         self._imported = 0
-        for key, _ in described.get("of_ranks", ()) if is_on_ranks() else ():
-            del self._waiting[key]
+        if is_on_ranks():
+            for key, _ in described.get("of_ranks", ()):
+                del self._waiting[key]
 
     def advance(self) -> None:
         """Compare the values whose modules have been imported since the last call."""
@@ -130,7 +133,9 @@ class Receiver:
     def __init__(self, namespace: Namespace, fetch: Fetch, directory: str) -> None:
         self.failures: dict[str, str] = {}
         self.warnings: list[str] = []  # The caller passes these on to the program, which shows each of them once.
-        self._namespace, self._fetch, self._directory = namespace, fetch, directory
+        self._namespace = namespace
+        self._fetch = fetch
+        self._directory = directory
         self._taken: dict[object, Any] = {}
         self._pickles = lru_cache(maxsize=16)(lambda digest: msgpack.unpackb(fetch(digest)))
         self._homes: dict[int, Key] = {}
@@ -215,7 +220,8 @@ class Receiver:
     @contextmanager
     def initializing(self) -> Iterator[None]:
         """Note the values that the initializer changes in this block. They override the program's values for good."""
-        before, names = self._own_digests(), vars(self._namespace.module).copy()
+        before = self._own_digests()
+        names = vars(self._namespace.module).copy()
         yield
         self._initialized = {key for key, digest in self._own_digests().items() if digest != before.get(key, digest)}
         now = vars(self._namespace.module).items()
@@ -235,13 +241,15 @@ class Receiver:
                 when_imported(key[0], repeat)
 
     def _is_new(self, name: object, version: object) -> bool:
-        is_new, self._taken[name] = self._taken.get(name) != version, version
+        is_new = self._taken.get(name) != version
+        self._taken[name] = version
         return is_new
 
     def _take_surroundings(self, described: Mapping[str, Any]) -> None:
         if self._is_new("argv", described["argv"]):
             sys.argv[:] = described["argv"]
-        originals, variables = self._taken.setdefault("originals", {}), described.get("variables", {})
+        originals = self._taken.setdefault("originals", {})
+        variables = described.get("variables", {})
         if OF_SETUP in os.environ:
             self.warnings += _contested_variables(described.get("early_variables", {}), variables)
         for name in variables.keys() - originals.keys():
@@ -311,7 +319,9 @@ class Receiver:
         return copy
 
     def _set(self, value: _Value, is_assigned: bool = False) -> None:
-        key, owner, own = value.key, value_at(value.key[:-1], True), value_at(value.key, True)
+        key = value.key
+        owner = value_at(value.key[:-1], True)
+        own = value_at(value.key, True)
         if key[0] not in sys.modules:
             with suppress(Exception):  # The call gets the error of the import if it needs this value.
                 self._namespace.orphans[key] = self._copy(value, own)
@@ -319,7 +329,8 @@ class Receiver:
             if own is not MISSING:
                 delattr(owner, key[-1])
         else:
-            copy, is_library = self._copy(value, own), not is_own_module(key[0])
+            copy = self._copy(value, own)
+            is_library = not is_own_module(key[0])
             if value.is_cache and key in self._values and self._joins(value, own, copy):
                 return
             is_home = self._homes.get(id(own), key) == key and not any(copy is value_at(it) for it in value.references)
@@ -332,7 +343,8 @@ class Receiver:
             ):
                 return
             if is_library and not is_assigned:  # The library's own code would still use its object in some places.
-                own, self._namespace.orphans[key] = self._namespace.orphans.get(key, own), copy
+                own = self._namespace.orphans.get(key, own)
+                self._namespace.orphans[key] = copy
                 unpickling.replace_inside([vars(self._namespace.module)], unpickling.replacements_for([(own, copy)]))
                 return
             setattr(owner, key[-1], copy)
@@ -349,9 +361,13 @@ class Receiver:
             return isinstance(own, list | set) and not value.is_replaced
         earlier = self._values[value.key]
         before = {} if earlier.digest == ABSENT else self._copy(earlier, own)
-        for name in {**before, **copy} if isinstance(before, dict) else ():
-            if Contents((), before.get(name, MISSING), {}).result != Contents((), copy.get(name, MISSING), {}).result:
-                own.update({name: copy[name]}) if name in copy else own.pop(name, None)
+        if isinstance(before, dict):
+            for name in {**before, **copy}:
+                if (
+                    Contents((), before.get(name, MISSING), {}).result
+                    != Contents((), copy.get(name, MISSING), {}).result
+                ):
+                    own.update({name: copy[name]}) if name in copy else own.pop(name, None)
         return isinstance(before, dict)
 
     def _repeat(self, kind: str, name: str, key: Key, digest: bytes, place: Any) -> None:

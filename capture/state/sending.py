@@ -53,7 +53,8 @@ from .unrepeated import warn_of_statements
 SHORT: Final = 3  # A shared pool gets only this many bytes of each digest, because a value may be a password.
 # A full search is repeated for this many calls after each new function and after each change that only such a search
 # has found. Later it is repeated only after REST times its own duration.
-EAGER, REST = 8, 50
+EAGER = 8
+REST = 50
 _COMMAND_LINE: Final = frozenset({"argv", "parse_args", "parse_known_args"})
 _PLUGIN: Final = re.compile(rb"^@?[\w.]*regist|^(?!self\.)\w+\.[\w.]+ *= ", re.MULTILINE)
 _GLOBAL_STATES: Final = (
@@ -79,7 +80,9 @@ class StateSender:
         self.variables: set[str] = set()
         self._early_variables = changed_since_start(inherited or {})
         self._has_mpi_calls = False
-        self._store, self._is_sent, self._inherited = store, is_sent, inherited
+        self._store = store
+        self._is_sent = is_sent
+        self._inherited = inherited
         self._roots: dict[object, Any] = {}
         self._described: dict[str, Any] = {}
         self._changes: dict[str, tuple[Change, Contents]] = {}
@@ -89,7 +92,8 @@ class StateSender:
         self._watched: list[Any] = []
         self._copies: list[Any] = []
         self._arrays: list[tuple[Any, bytes]] = []
-        self._eager, self._search_s = 0, 0.0
+        self._eager = 0
+        self._search_s = 0.0
         self._parts: tuple[tuple[object, str], dict[str, bytes], frozenset[str]] = (None, ""), {}, frozenset()
         drivers.update(name for name, it in loaded_modules().items() if getattr(it.__spec__, "_initializing", False))
 
@@ -115,7 +119,8 @@ class StateSender:
 
     def store_again(self) -> None:
         """Store the whole state again, because the broker has lost a part of it."""
-        self._pickles, self._described = {}, {}
+        self._pickles = {}
+        self._described = {}
         self._search()
 
     def parts_of(self, functions: list[Any], mark: object) -> tuple[dict[str, bytes], frozenset[str]]:
@@ -137,8 +142,9 @@ class StateSender:
             for key, contents in reach.values.items():
                 if not _varies(key):
                     parts[f"the value of {'.'.join(key[1:])} in {key[0]}"] = contents.result
-            for name in _unseen_modules(reach) if self._is_sent else ():
-                parts[f"the plugin {name}"] = _digest_of_syntax(sources_of({name: sys.modules[name]})[name].text)
+            if self._is_sent:
+                for name in _unseen_modules(reach):
+                    parts[f"the plugin {name}"] = _digest_of_syntax(sources_of({name: sys.modules[name]})[name].text)
             if of_script := [cls for cls in reach.subclasses if cls.__module__ == "__main__"]:
                 parts["the subclasses in the script"] = Contents((), of_script, {}).result
             self._parts = (mark, self.digest), parts, frozenset(Reach(reach.remembering, (), True).names)
@@ -162,7 +168,8 @@ class StateSender:
         assigned = _assigned()
         for _ in range(2):  # The arguments of setters refer to the objects of the reached modules.
             self._find_changes()
-            modules, self.modules = self.modules, (reach := self._reach(assigned)).modules
+            modules = self.modules
+            self.modules = (reach := self._reach(assigned)).modules
             if modules == self.modules or not any(it.kind == CALL for it, _ in self._changes.values()):
                 break
         described = self._with_values(reach, assigned) if self._is_sent else self._with_digests(reach, assigned)
@@ -192,9 +199,11 @@ class StateSender:
         return reach
 
     def _find_changes(self) -> None:
-        before, self._changes = self._changes, {}
+        before = self._changes
+        self._changes = {}
         for change in changes():
-            contents, homes = None, homes_in(self.modules) if change.kind == CALL else {}
+            contents = None
+            homes = homes_in(self.modules) if change.kind == CALL else {}
             with suppress(Exception):  # Comparing values can raise anything.
                 if change.kind == SETTING and before[change.name][0].value == change.value:
                     contents = before[change.name][1]
@@ -206,7 +215,9 @@ class StateSender:
         found = [sys.argv, warnings.filters, vars(os.environ)["_data"]] if self._is_sent else []
         found += [vars(owner) for owner in owners if issubclass(type(owner), type | ModuleType)]
         found += sorted((it for contents in reach.values.values() for it in contents.containers), key=_size)
-        self._watched, self._arrays, room = [], [], 2 * WATCHED_MAX
+        self._watched = []
+        self._arrays = []
+        room = 2 * WATCHED_MAX
         for each in found:
             if (room := room - 1 - _size(each)) < 0:
                 break
@@ -241,7 +252,8 @@ class StateSender:
         return described if values else {}
 
     def _with_values(self, reach: Reach, assigned: set[Key]) -> dict[str, Any]:
-        seeded, values = set() if self.reuses else seeds_at_top_level(), []
+        seeded = set() if self.reuses else seeds_at_top_level()
+        values = []
         for key, contents in reach.values.items():
             if key not in assigned and any(map(_is_new_file, contents.kept.values())):
                 warn_once(
@@ -274,7 +286,8 @@ class StateSender:
             described["of_script"] = changed_by_script(reach.values)
             described["around_ranks"] = surroundings_of_ranks()
         if self._inherited is not None:
-            now, before = dict(os.environ), self._inherited
+            now = dict(os.environ)
+            before = self._inherited
             self.variables.update(it for it in {*now, *before} if now.get(it) != before.get(it))
             described["variables"] = {it: now.get(it) for it in sorted(self.variables)}
             described["early_variables"] = self._early_variables

@@ -52,7 +52,8 @@ def _restore_filters(module: Any, filters: list[tuple[Any, ...]]) -> None:
         module.filters[:0] = [(*each[:2], category, *each[3:])] if isinstance(category, type) else []
 
     # Only the program's changes are repeated, so that the filters that calls have added stay.
-    before, _program_filters[:] = [*_program_filters], filters
+    before = [*_program_filters]
+    _program_filters[:] = filters
     own = zip(module.filters, _filters(module), strict=True)
     kept = [each for each, described in own if before and (described in filters or described not in before)]
     warnings.resetwarnings()  # This also makes Python forget its earlier decisions.
@@ -63,7 +64,8 @@ def _restore_filters(module: Any, filters: list[tuple[Any, ...]]) -> None:
 
 def _pandas_options(pandas: Any) -> dict[str, Any]:
     """Return the options that differ from their defaults. The public functions warn about deprecated options."""
-    config, found = sys.modules["pandas._config.config"], {}
+    config = sys.modules["pandas._config.config"]
+    found = {}
     for name, option in config._registered_options.items():
         value = config._global_config
         for part in name.split("."):
@@ -83,7 +85,8 @@ def _restore_pandas(pandas: Any, found: dict[str, Any]) -> None:
 
 def _plot_parameters(matplotlib: Any) -> dict[str, Any]:
     """Return the parameters that differ from their defaults, without those that would open windows."""
-    found, defaults = dict(dict.items(matplotlib.rcParams)), dict(dict.items(matplotlib.rcParamsDefault))
+    found = dict(dict.items(matplotlib.rcParams))
+    defaults = dict(dict.items(matplotlib.rcParamsDefault))
     return {
         name: value
         for name, value in found.items()

@@ -35,7 +35,8 @@ _warned: Final[set[str]] = set()
 
 def warn_of_statements(repeated: Collection[str]) -> None:
     """Warn once for each library. `repeated` has the names that the calls and their initializer use."""
-    texts, main = script_texts(), attributes_of(sys.modules.get("__main__"))
+    texts = script_texts()
+    main = attributes_of(sys.modules.get("__main__"))
     places = [(text, "<module>", sys.maxsize) for text in texts[:-1]]
     frame = sys._current_frames().get(threading.main_thread().ident or 0)
     while frame is not None:

@@ -292,5 +292,6 @@ def _describe(client: Client, endpoints: list[str], amounts: Amounts, daemon: Pr
     from .cases import Setting
 
     size, messages, seconds = amounts
-    durability, nodes = client.status()["durability"], len(client.cluster().members)
+    durability = client.status()["durability"]
+    nodes = len(client.cluster().members)
     return Setting(client, endpoints, nodes, size, durability, f"bench-{os.getpid()}", messages, seconds, daemon)

@@ -98,7 +98,8 @@ def disk(setting: Setting) -> Row:
 
 
 def publish(setting: Setting) -> Row:
-    queue, messages = setting.queue("publish"), setting.messages or 1_000_000
+    queue = setting.queue("publish")
+    messages = setting.messages or 1_000_000
     before = setting.commits
     done = run_processes([(work.publish, (setting.endpoints, queue, setting.size, messages))], PATIENCE_S)
     per_commit = setting.per_commit(queue, before)
@@ -107,7 +108,8 @@ def publish(setting: Setting) -> Row:
 
 
 def publish_batches(setting: Setting) -> Row:
-    queue, messages = setting.queue("publish_batches"), _whole_batches(setting.messages or 2_000_000)
+    queue = setting.queue("publish_batches")
+    messages = _whole_batches(setting.messages or 2_000_000)
     before = setting.commits
     done = run_processes([_fill(setting, queue, messages)], PATIENCE_S)
     per_commit = setting.per_commit(queue, before)
@@ -116,7 +118,8 @@ def publish_batches(setting: Setting) -> Row:
 
 
 def consume(setting: Setting) -> Row:
-    queue, messages = setting.queue("consume"), _whole_batches(setting.messages or 1_000_000)
+    queue = setting.queue("consume")
+    messages = _whole_batches(setting.messages or 1_000_000)
     run_processes([_fill(setting, queue, messages)], PATIENCE_S)
     done = run_processes([(work.consume, (setting.endpoints, queue, messages))], PATIENCE_S)
     _expect(setting, queue, next=messages, done=messages, ready=0, leased=0)
@@ -124,7 +127,8 @@ def consume(setting: Setting) -> Row:
 
 
 def pipeline(setting: Setting) -> Row:
-    queue, messages = setting.queue("pipeline"), _whole_batches(setting.messages or 1_000_000)
+    queue = setting.queue("pipeline")
+    messages = _whole_batches(setting.messages or 1_000_000)
     sent, received = run_processes(
         [_fill(setting, queue, messages), (work.consume, (setting.endpoints, queue, messages))], PATIENCE_S
     )
@@ -148,7 +152,8 @@ def latency(setting: Setting) -> Row:
     The comparison needs a private single-node broker. With replication a message also waits for replicas, and a broker
     at --endpoint may use another machine's disk.
     """
-    queue, seconds = setting.queue("latency"), setting.seconds or 3.0
+    queue = setting.queue("latency")
+    seconds = setting.seconds or 3.0
     if setting.daemon is None:
         done = run_processes([(work.send_each, (setting.endpoints, queue, setting.size, seconds))], PATIENCE_S)
     else:
@@ -158,7 +163,8 @@ def latency(setting: Setting) -> Row:
     row = setting.row("latency", 1, done, _rate(done), 1)
     if not done[0].extra:
         return row
-    round_trip_ms, commit_ms = done[0].extra["round_trip_s"] * 1000, done[0].extra["commit_s"] * 1000
+    round_trip_ms = done[0].extra["round_trip_s"] * 1000
+    commit_ms = done[0].extra["commit_s"] * 1000
     floor_ms = round_trip_ms + commit_ms
     return row | {
         "zmq_round_trip_ms": round(round_trip_ms, 3),
@@ -169,7 +175,8 @@ def latency(setting: Setting) -> Row:
 
 
 def delivery(setting: Setting) -> Row:
-    queue, messages = setting.queue("delivery"), max(1, round((setting.seconds or 5.0) * PER_SECOND))
+    queue = setting.queue("delivery")
+    messages = max(1, round((setting.seconds or 5.0) * PER_SECOND))
     sent, received = run_processes(
         [
             (work.send_paced, (setting.endpoints, queue, setting.size, messages, 1 / PER_SECOND)),
@@ -191,7 +198,8 @@ def backlog(setting: Setting) -> Row:
     if daemon is None:
         raise Refused("the case backlog restarts the broker", "leave out --endpoint: it starts a broker of its own")
     small = median(_small_rate(setting, number) for number in range(SMALL_RUNS))
-    queue, messages = setting.queue("backlog"), _whole_batches(setting.messages or 5_000_000)
+    queue = setting.queue("backlog")
+    messages = _whole_batches(setting.messages or 5_000_000)
     run_processes([_fill(setting, queue, messages)], PATIENCE_S)
     _expect_of(setting.client, queue, next=messages, ready=messages)
     rss_full = rss_anon_bytes(daemon.pid)

@@ -39,7 +39,8 @@ def _measure(case: str, setting: Setting, scattered: bool) -> Row:
     daemon = setting.daemon
     if daemon is None:
         raise Refused(f"the case {case} measures the memory of a broker", "leave out --endpoint: it starts its own")
-    queue, messages = setting.queue(case), max(BATCH, (setting.messages or MESSAGES) // BATCH * BATCH)
+    queue = setting.queue(case)
+    messages = max(BATCH, (setting.messages or MESSAGES) // BATCH * BATCH)
     before = rss_anon_bytes(daemon.pid)
     lead_s = 4.0 + messages / PUBLISHED_PER_SECOND
     publisher = (publish_due, (setting.endpoints, queue, setting.size, messages, lead_s, scattered))
@@ -70,12 +71,14 @@ def publish_due(
     The first is due `lead_s` after all processes are ready. The due times are shuffled within each batch, or over all
     batches if `scattered` is true.
     """
-    rng, mixed = Random(1), messages if scattered else BATCH
+    rng = Random(1)
+    mixed = messages if scattered else BATCH
     order = [number for at in range(0, messages, mixed) for number in rng.sample(range(at, at + mixed), mixed)]
     pad = os.urandom(max(0, size - DUE.size))
     with connect(endpoints) as client, client.producer(queue) as producer:
         ready()
-        first_s, start_s = monotonic(), time.time() + lead_s
+        first_s = monotonic()
+        start_s = time.time() + lead_s
         for at in range(0, messages, BATCH):
             dues = [start_s + number / PER_SECOND for number in order[at : at + BATCH]]
             producer.send_many([DUE.pack(due) + pad for due in dues], dues=dues)

@@ -135,8 +135,11 @@ def _tiny_jobs(setting: Setting, case: str, task: str) -> Row:
 
 def fair_jobs(setting: Setting) -> Row:
     """Compare the tiny jobs of many tenants in a fair queue with as many jobs in a plain queue, alternating."""
-    client, each = setting.client, max(1, (setting.messages or TINY_JOBS) // TENANTS)
-    arguments, plain_s, fair_s = [{"n": n} for n in range(each)], 0.0, 0.0
+    client = setting.client
+    each = max(1, (setting.messages or TINY_JOBS) // TENANTS)
+    arguments = [{"n": n} for n in range(each)]
+    plain_s = 0.0
+    fair_s = 0.0
     with _pools(setting, 1) as pools:
         for _ in range(TURNS):
             client.configure(QUEUE, fair_by=None)
@@ -154,7 +157,9 @@ def fair_jobs(setting: Setting) -> Row:
 
 def millisecond_jobs(setting: Setting) -> Row:
     """Compare jobs that sleep for 1 ms with a bare MPI loop that does the same work, alternating between the two."""
-    jobs, took_s, loop_s = setting.messages or MILLISECOND_JOBS, 0.0, 0.0
+    jobs = setting.messages or MILLISECOND_JOBS
+    took_s = 0.0
+    loop_s = 0.0
     with _pools(setting, 1, "mpi_tasks") as pools:
         for turn in range(1, TURNS + 1):
             loop_s += setting.client.call(QUEUE, {"jobs": jobs, "seconds": 0.001}, task="loop", timeout=PATIENCE_S)
@@ -232,7 +237,8 @@ def collective_jobs(setting: Setting) -> Row:
             for n in range(LAUNCHES):
                 _mpiexec("mpiexec", RANKS, "-c", f"from mpi4py import MPI; MPI.COMM_WORLD.allreduce({n})")
             launched_s += monotonic() - began_s
-    rate, launched_rate = TURNS * len(jobs) / took_s, TURNS * LAUNCHES / launched_s
+    rate = TURNS * len(jobs) / took_s
+    launched_rate = TURNS * LAUNCHES / launched_s
     row = _row(setting, "collective_jobs", TURNS * len(jobs))
     return row | {"rate": round(rate), "over_mpiexec": round(rate / launched_rate, 1)}
 
@@ -257,7 +263,8 @@ def calls(setting: Setting) -> Row:
 
 def long_jobs(setting: Setting) -> Row:
     """Measure how long two pools take for 16 long jobs, which ideally run in four rounds."""
-    seconds, jobs = setting.seconds or ROUND_S, 16
+    seconds = setting.seconds or ROUND_S
+    jobs = 16
     with _pools(setting, 2) as pools:
         began_s = _submit_at_once(setting.client, [_sleeps(jobs, seconds)])
         makespan_s = pools.await_jobs(jobs) - began_s
@@ -266,7 +273,8 @@ def long_jobs(setting: Setting) -> Row:
 
 def mixed_jobs(setting: Setting) -> Row:
     """Measure long jobs that follow quick jobs of the same task, so that the pools wrongly expect them to be quick."""
-    seconds, jobs = setting.seconds or LONG_S, 40
+    seconds = setting.seconds or LONG_S
+    jobs = 40
     with _pools(setting, 2) as pools:
         began_s = _submit_at_once(setting.client, [_sleeps(QUICK_JOBS, 0.0), _sleeps(jobs, seconds)])
         makespan_s = pools.await_jobs(QUICK_JOBS + jobs) - began_s
@@ -280,7 +288,8 @@ def wide_jobs(setting: Setting) -> Row:
     Each rank is given one byte of memory, so a job that requests n bytes occupies n ranks. This makes the benchmark
     behave the same on every machine.
     """
-    seconds, ranks = setting.seconds or ROUND_S, 4
+    seconds = setting.seconds or ROUND_S
+    ranks = 4
     jobs = [(ranks, seconds), *[(1, seconds / 3)] * 4, *[(2, seconds), *[(1, seconds / 3)] * 4] * 2] * 4
     with _pools(setting, 2, ranks=ranks) as pools:
         setting.client.pause(QUEUE)
@@ -295,7 +304,8 @@ def wide_jobs(setting: Setting) -> Row:
 
 def late_pool(setting: Setting) -> Row:
     """Measure how a second pool shares the work when it starts after the first pool has leased many long jobs."""
-    seconds, jobs = setting.seconds or LONG_S, 12
+    seconds = setting.seconds or LONG_S
+    jobs = 12
     with _pools(setting, 1) as pools:
         _submit_at_once(setting.client, [_sleeps(QUICK_JOBS, 0.0)])
         pools.await_jobs(QUICK_JOBS)

@@ -27,7 +27,8 @@ def price(number: int) -> dict[str, float]:
 
 def reuse(setting: Setting) -> Row:
     """Compute the calls once. Then time a `map` of the same calls, reading their results by job id, and joblib."""
-    calls, level = setting.messages or CALLS, log.level
+    calls = setting.messages or CALLS
+    level = log.level
     expected = [*map(price, range(calls))]
 
     def rate_of(run: Callable[[], list[Any]], wanted: list[Any] = expected) -> float:
@@ -56,7 +57,8 @@ def reuse(setting: Setting) -> Row:
     row["over_reading"] = round(read_rate / rate, 2)
     if find_spec("joblib") is not None:
         with TemporaryDirectory() as directory:
-            cached, some = import_module("joblib").Memory(directory, verbose=0).cache(price), expected[:JOBLIB_CALLS]
+            cached = import_module("joblib").Memory(directory, verbose=0).cache(price)
+            some = expected[:JOBLIB_CALLS]
             rates = [rate_of(lambda: [*map(cached, range(len(some)))], some) for _ in range(2)]
         row |= {"joblib_rate": round(rates[1]), "over_joblib": round(rate / rates[1], 2)}
     return row

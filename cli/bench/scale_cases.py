@@ -50,7 +50,8 @@ COLUMNS: Final = dict.fromkeys(
 
 def queues(setting: Setting) -> Row:
     """Compare publishing to one of 10,000 queues with publishing to the only queue of another broker."""
-    name, client = setting.queue("queues"), setting.client
+    name = setting.queue("queues")
+    client = setting.client
 
     def make(number: int) -> None:
         client.create_queue(f"{setting.prefix}.q{number}")
@@ -60,7 +61,8 @@ def queues(setting: Setting) -> Row:
 
 def groups(setting: Setting) -> Row:
     """Compare publishing to a topic with 1,000 groups with publishing to another broker's topic without groups."""
-    name, client = f"{setting.prefix}.groups", setting.client
+    name = f"{setting.prefix}.groups"
+    client = setting.client
     client.create_topic(name)
 
     def make(number: int) -> None:
@@ -71,7 +73,8 @@ def groups(setting: Setting) -> Row:
 
 def parked(setting: Setting) -> Row:
     """Measure the time from publish to delivery while 1,000 pulls from 20 sessions are waiting."""
-    queue, messages = setting.queue("parked"), max(1, round((setting.seconds or 10.0) * PER_SECOND))
+    queue = setting.queue("parked")
+    messages = max(1, round((setting.seconds or 10.0) * PER_SECOND))
     _, received = run_processes(
         [
             (work.send_paced, (setting.endpoints, queue, setting.size, messages, 1 / PER_SECOND)),
@@ -250,7 +253,8 @@ def _against_alone(
     """
     if setting.daemon is None:
         raise Refused(f"the case {case} measures the memory of a broker", "leave out --endpoint: it starts its own")
-    rss_bytes, began_s = rss_anon_bytes(setting.daemon.pid), monotonic()
+    rss_bytes = rss_anon_bytes(setting.daemon.pid)
+    began_s = monotonic()
     for at in range(number):
         make(at)
     create_rate = number / (monotonic() - began_s)
@@ -265,7 +269,8 @@ def _against_alone(
                 rates[which] += [one.count / (one.last_s - one.first_s) for one in run_processes([sent], PATIENCE_S)]
                 each = (work.send_each, (endpoints, name, setting.size, setting.seconds or EACH_S))
                 times[which] += run_processes([each], PATIENCE_S)
-    lone_rate, rate = median(rates["lone"]), median(rates["one of many"])
+    lone_rate = median(rates["lone"])
+    rate = median(rates["one of many"])
     lone = setting.row(case, 1, times["lone"], lone_rate)
     return setting.row(case, 1, times["one of many"], rate) | {
         "made": number,

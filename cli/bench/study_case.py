@@ -50,7 +50,8 @@ def study(setting: Setting) -> Row:
     with PrivateDaemon() as daemon, connect(daemon.endpoint) as client, _memory_of(daemon.pid, row):
 
         def measure(step: str, act: Callable[[], object]) -> None:
-            daemon_s, client_s = cpu_s(daemon.pid), process_time()
+            daemon_s = cpu_s(daemon.pid)
+            client_s = process_time()
             act()
             row[f"{step}_daemon_ms"] = round((cpu_s(daemon.pid) - daemon_s) / jobs * 1000, 4)
             row[f"{step}_client_ms"] = round((process_time() - client_s) / jobs * 1000, 4)
@@ -86,7 +87,8 @@ def _save(client: Client, jobs: int) -> None:
 @contextmanager
 def _memory_of(daemon: int, row: Row) -> Iterator[None]:
     """Record the peak memory of the broker and of this process in `row` while the block runs."""
-    ended, most = Event(), {"daemon_mb": 0.0, "client_mb": 0.0}
+    ended = Event()
+    most = {"daemon_mb": 0.0, "client_mb": 0.0}
 
     def look() -> None:
         while not ended.wait(LOOK_S):

@@ -49,7 +49,8 @@ COLUMNS: Final = {
 
 def tables(setting: Setting) -> Row:
     """Load a table, restart the broker, and write random rows while another client publishes."""
-    rows, seconds = setting.messages or ROWS, setting.seconds or 10.0
+    rows = setting.messages or ROWS
+    seconds = setting.seconds or 10.0
     waits_s: list[float] = []
     commits_s: list[float] = []
     written: list[Measured] = []
@@ -61,7 +62,8 @@ def tables(setting: Setting) -> Row:
         (loaded,) = run_processes([(load, (daemon.endpoint, rows, setting.size))], PATIENCE_S)
         growth_bytes = rss_anon_bytes(daemon.pid) - before_bytes
         restart_s = _restart_s(daemon)
-        endpoints, each_s = [daemon.endpoint], seconds / ROUNDS
+        endpoints = [daemon.endpoint]
+        each_s = seconds / ROUNDS
         with _bare_commits(daemon.folder, rows, setting.size) as commit:
             for number in range(ROUNDS):
                 writer = (write_at_random, (daemon.endpoint, rows, setting.size, each_s, number))
@@ -71,7 +73,8 @@ def tables(setting: Setting) -> Row:
                 waits_s += sent.took_s
                 commits_s += [commit() for _ in range(COMMITS)]
     rate = sum(it.count for it in written) / sum(it.last_s - it.first_s for it in written)
-    wait_ms, commit_ms = max(waits_s) * 1000, max(commits_s) * 1000
+    wait_ms = max(waits_s) * 1000
+    commit_ms = max(commits_s) * 1000
     return {
         "case": "tables", "nodes": 1, "size": setting.size, "rate": round(rate), "durability": setting.durability,
         "rows": rows, "load_rate": round(loaded.count / (loaded.last_s - loaded.first_s)),
@@ -125,7 +128,9 @@ def load(ready: Ready, endpoint: str, rows: int, size: int) -> Measured:
 
 def write_at_random(ready: Ready, endpoint: str, rows: int, size: int, seconds: float, seed: int) -> Measured:
     """Write random rows for `seconds`, one row per transaction."""
-    value, rng, count = os.urandom(size), Random(seed), 0
+    value = os.urandom(size)
+    rng = Random(seed)
+    count = 0
     with _connection(endpoint) as connection:
         ready()
         first_s = last_s = monotonic()
@@ -139,7 +144,8 @@ def write_at_random(ready: Ready, endpoint: str, rows: int, size: int, seconds: 
 @contextmanager
 def _bare_commits(folder: Path, rows: int, size: int) -> Iterator[Callable[[], float]]:
     """Fill a bare LMDB file with `rows` rows. Yield a function that times a commit of COMMITTED random rows."""
-    rng, value = Random(1), os.urandom(size)
+    rng = Random(1)
+    value = os.urandom(size)
     with (
         tempfile.TemporaryDirectory(dir=folder) as temporary,
         lmdb.open(temporary, map_size=MAP_BYTES, sync=True, metasync=True) as env,

@@ -32,7 +32,9 @@ MEMBER_COLUMNS: Final = ("node", "role", "endpoint", "match", "lag", "lag_bytes"
 NODE_COLUMNS: Final = ("node", "role", "term", "applied", "lag", "lag_bytes", "heard_ms", "pid", "endpoint", "version")
 SNAPSHOT_COLUMNS: Final = ("node", "applied", "floor", "entries", "freed_bytes", "ms")
 LOOK_S: Final = 1.0  # Seconds to wait for a single node, which may be down.
-MEET_S, POLL_S = 3.0, 0.1  # Seconds to wait for a new node to connect, and seconds between checks.
+# Seconds to wait for a new node to connect, and seconds between checks.
+MEET_S = 3.0
+POLL_S = 0.1
 CATCH_UP_S: Final = 0.5  # A replica has caught up if it is at most this many seconds behind the primary.
 SNAPSHOT_S: Final = 60.0  # Seconds to wait for a node to write a checkpoint.
 
@@ -220,7 +222,8 @@ def remove(options: Options, node: int | str, yes: bool) -> None:
             _remove_pool_host(options, client, node, yes)
             return
         removed = _member(info, node)
-        node, name = removed.node, name_node(removed)
+        node = removed.node
+        name = name_node(removed)
         voters = [member.node for member in info.members if member.voter and member.node != node]
         confirm(f"Remove node {name} for good? That leaves {len(voters)} nodes with a vote.", yes)
         client.cluster_remove(node)
@@ -378,17 +381,18 @@ def look(options: Options) -> ClusterInfo:
     with options.connect(read_only=True) as client:
         info = client.cluster()
     # A node that was removed or cut off knows no primary, although the others may have one.
-    for member in [it for it in info.members if it.node != info.node] if info.primary is None else ():
-        theirs = _ask(options, member)
-        if (
-            theirs
-            and theirs.primary
-            and (member.node, member.listen) in [(it.node, it.listen) for it in theirs.members]
-        ):
-            if all(it.node != info.node for it in theirs.members):
-                output.note(f"Node {info.node} still runs, although it was removed: stop it.")
-            info = theirs
-            break
+    if info.primary is None:
+        for member in [it for it in info.members if it.node != info.node]:
+            theirs = _ask(options, member)
+            if (
+                theirs
+                and theirs.primary
+                and (member.node, member.listen) in [(it.node, it.listen) for it in theirs.members]
+            ):
+                if all(it.node != info.node for it in theirs.members):
+                    output.note(f"Node {info.node} still runs, although it was removed: stop it.")
+                info = theirs
+                break
     if info.primary is None or info.role == "primary":
         return info
     # If the primary does not answer, it is down, and the other nodes have not noticed yet.

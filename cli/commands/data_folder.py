@@ -106,7 +106,8 @@ def backup(options: Options, folder: Path, with_key: bool, config: str | None, d
     from ...protocol.users.addresses import ADDRESS_FILE
 
     source, settings = of_existing_data(config, data)
-    directory, key = Path(settings.node.data), key_path(settings, source).absolute()
+    directory = Path(settings.node.data)
+    key = key_path(settings, source).absolute()
     has_users = (directory / ADDRESS_FILE).exists()
     is_found = os.access(key, os.R_OK) and (not has_users or is_key_of(directory / ADDRESS_FILE, read_keys(key)))
     if with_key and has_users and not is_found:

@@ -57,7 +57,8 @@ def login(options: Options, target: str | None, context: str | None, from_stdin:
     from ...client.login.keys import log_in, present
     from ...protocol.users.addresses import TOKEN_PREFIX, Token
 
-    text, published = _pasted() if target == "-" else target, ""
+    text = _pasted() if target == "-" else target
+    published = ""
     if text is not None and text.startswith(TOKEN_PREFIX):
         if options.user is not None:
             raise InvalidArgument(
@@ -69,7 +70,8 @@ def login(options: Options, target: str | None, context: str | None, from_stdin:
             token = token._replace(user=client.whoami().user or "")
     else:
         if text is not None:
-            address, published = address_of(text), text.strip() if is_published(text) else ""
+            address = address_of(text)
+            published = text.strip() if is_published(text) else ""
             former = _follow(address, published) if options.user is None else None
             if former is not None and _is_valid(options, contexts.load().token(former)):
                 output.one(_row(contexts.load(), former), options.json)

@@ -73,12 +73,15 @@ def push(options: Options, /, name: str, body: str | None, file: Path | None, on
         if body == "-":
             send_all = partial(producer.send_all, once=once, timeout=options.timeout, **chosen)
             found = _send_stdin(send_all, once, client.max_message, options.json)
-            (sent, last), before = found, found.repeated
+            (sent, last) = found
+            before = found.repeated
         elif once is not None:
             found = producer.send_all([one], once=once, timeout=options.timeout, **chosen)
-            (sent, last), before = found, found.repeated
+            (sent, last) = found
+            before = found.repeated
         else:
-            sent, last = 1, producer.send(one, **chosen).wait(timeout=options.timeout)
+            sent = 1
+            last = producer.send(one, **chosen).wait(timeout=options.timeout)
         if options.json:
             more = {} if last is None else {"last": last}
             more |= {} if once is None else {"pushed_before": before}

@@ -34,7 +34,8 @@ def status(options: Options, is_all: bool) -> None:
     from ..common.health import warn_of_risk
 
     with options.connect(read_only=True) as client:
-        found, cluster = client.status(), client.cluster()
+        found = client.status()
+        cluster = client.cluster()
         if sys.stdout.isatty() and not options.json:
             output.one(_overview(client, found), False)
             if not is_all:
@@ -68,7 +69,8 @@ def _pools_text(client: Client) -> str:
         return f"unknown: {error.message}"
     if not pools:
         return "none; start one with `penstock pool start --tasks MODULE`"
-    busy, ranks = sum(pool.busy for pool in pools), sum(pool.ranks for pool in pools)
+    busy = sum(pool.busy for pool in pools)
+    ranks = sum(pool.ranks for pool in pools)
     queues = sorted({queue for pool in pools for queue in pool.queues})
     return f"{len(pools)}, with {busy} of {ranks} ranks busy, for {', '.join(queues)}"
 

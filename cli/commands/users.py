@@ -106,7 +106,8 @@ def list_users(options: Options) -> None:
 def show(options: Options, name: str) -> None:
     """Show a user's roles, permissions and tokens."""
     with options.connect() as client:
-        found, roles = client.users.get(name), client.users.roles()
+        found = client.users.get(name)
+        roles = client.users.roles()
         grants = [grant for role in roles if role.name in found.roles for grant in role.grants]
         tokens = [token.name for token in client.users.tokens(name)]
         output.one(_user_row(found) | {"grants": grants, "tokens": tokens}, options.json)

@@ -68,17 +68,22 @@ class ArrivingInput(io.RawIOBase):
 def send_arriving(source: ArrivingInput, lines: Iterator[bytes], send_all: Callable[[Iterable[bytes]], Sent]) -> Sent:
     """Send the `lines` of `source` in order, each within about 2 * WAIT_S. Errors are as for `Producer.send_all`."""
     waiting: list[bytes] = []
-    sent, due_s, size = send_all(()), 0.0, 0  # An empty call checks the options.
+    # An empty call checks the options.
+    sent = send_all(())
+    due_s = 0.0
+    size = 0
 
     def send_if_due(is_paused: bool) -> None:
         nonlocal sent, due_s, size
         size += READ_BYTES
         if is_paused or size >= PART_BYTES or len(waiting) >= PART_MAX or time.monotonic() >= due_s:
-            batch, waiting[:] = [*waiting], []
+            batch = [*waiting]
+            waiting[:] = []
             if batch:
                 now = send_all(batch)
                 sent = Sent(sent.messages + now.messages, now.last)
-            due_s, size = time.monotonic() + WAIT_S, 0
+            due_s = time.monotonic() + WAIT_S
+            size = 0
 
     source.before_read = send_if_due
     try:

@@ -15,7 +15,8 @@ if TYPE_CHECKING:
 def warn_of_exposure(client: Client, pool: str, queues: Collection[str]) -> Iterator[str]:
     """Yield a warning if users other than admins may push to these queues. Only admins can find that out."""
     try:
-        roles, users = {it.name: it.grants for it in client.users.roles()}, client.users.list()
+        roles = {it.name: it.grants for it in client.users.roles()}
+        users = client.users.list()
     except PermissionDenied:
         return
     names = []

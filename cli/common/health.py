@@ -34,7 +34,8 @@ LONG_BACKLOG: Final = 10_000
 NEWEST_MAX: Final = 100  # The number of recent jobs to read from a full queue, to find out who submitted them.
 POLL_S: Final = 0.1  # Seconds between attempts to reach a node without a login.
 
-OK, UNAVAILABLE = "200 OK", "503 Service Unavailable"
+OK = "200 OK"
+UNAVAILABLE = "503 Service Unavailable"
 
 App = Callable[[dict[str, Any], Callable[..., Any]], Iterable[bytes]]  # A WSGI application.
 
@@ -100,7 +101,8 @@ def _line(alert: alerts.Alert) -> str:
 
 
 def _alerts(client: Client) -> Iterator[alerts.Alert]:
-    status, pools = client.status(), client.pools()
+    status = client.status()
+    pools = client.pools()
     if status["storage"].get("refuses_results"):
         yield alerts.Alert(alerts.CLUSTER, "Storage", REFUSES_RESULTS, True, "penstock job forget --help")
         yield from _of_held_results(client, pools)

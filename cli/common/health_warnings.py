@@ -40,7 +40,8 @@ def find_slow_disks(options: Options, cluster: ClusterInfo) -> Iterator[str]:
     with options.connect(read_only=True) as client:
         first = client.status()
     for member in filter(cluster.answers, cluster.members):
-        status, disk = first, f"the disk of node {name_node(member)}"
+        status = first
+        disk = f"the disk of node {name_node(member)}"
         if member.node != first["node"] and member.endpoint:
             try:
                 with replace(options, endpoint=(member.endpoint,)).connect(read_only=True) as client:
@@ -64,9 +65,11 @@ def _check_code(client: Client, offers: Sequence[PoolOffer]) -> Iterator[str]:
 def _check_waits(client: Client, offers: Sequence[PoolOffer]) -> Iterator[str]:
     for it in offers:
         for queue, offset, hosts, left_ms in it.waits:
-            job, command = f"the job {queue}/{offset}", f"job explain {queue}/{offset}"
+            job = f"the job {queue}/{offset}"
+            command = f"job explain {queue}/{offset}"
             if offset is None:  # The user may not read all jobs of this queue.
-                job, command = f"a job of {queue}", "pool list"
+                job = f"a job of {queue}"
+                command = "pool list"
             yield (
                 f"{job} has failed on {it.info.host}, and its last attempt waits up to {age_text(left_ms / 1000)} "
                 f"for a free rank on {' or '.join(hosts)} (penstock {command})"
@@ -76,10 +79,11 @@ def _check_waits(client: Client, offers: Sequence[PoolOffer]) -> Iterator[str]:
 def _check_exposure(client: Client, offers: Sequence[PoolOffer]) -> Iterator[str]:
     from .exposure import warn_of_exposure
 
-    for it in offers if client._connection.credentials is not None else ():
-        queues = {queue for queue, task in it.runs if pool_option(task)}
-        if queues and it.info.user is None and not it.confines:
-            yield from warn_of_exposure(client, f"the pool {it.info.name} on {it.info.host}", queues)
+    if client._connection.credentials is not None:
+        for it in offers:
+            queues = {queue for queue, task in it.runs if pool_option(task)}
+            if queues and it.info.user is None and not it.confines:
+                yield from warn_of_exposure(client, f"the pool {it.info.name} on {it.info.host}", queues)
 
 
 def _check_tokens(client: Client, offers: Sequence[PoolOffer]) -> Iterator[str]:
@@ -100,17 +104,20 @@ def _compare_code(client: Client, queue: str, offers: Sequence[PoolOffer]) -> It
     from ...client.code.comparing import parse_digests
     from ...client.connection.operations import pool_code
 
-    tasks, hosts = dict[str, set[str]](), dict[str, set[str]]()
+    tasks = dict[str, set[str]]()
+    hosts = dict[str, set[str]]()
     for it in offers:
         if own := {task for name, task in it.runs if name == queue and not pool_option(task)}:
             tasks.setdefault(it.info.code, set()).update(own)
             hosts.setdefault(it.info.code, set()).add(it.info.host)
     modules = dict[str, dict[str, str]]()
-    for code in tasks if len(tasks) > 1 else ():
-        with suppress(InvalidArgument, NotFound):  # The broker is too old, or the queue has just been deleted.
-            modules[code] = parse_digests(client._run(pool_code(queue, code))["modules"])
+    if len(tasks) > 1:
+        for code in tasks:
+            with suppress(InvalidArgument, NotFound):  # The broker is too old, or the queue has just been deleted.
+                modules[code] = parse_digests(client._run(pool_code(queue, code))["modules"])
     for one, other in combinations(sorted(tasks), 2):
-        ours, theirs = modules.get(one), modules.get(other)
+        ours = modules.get(one)
+        theirs = modules.get(other)
         is_same = ours and theirs and all(theirs.get(name, digest) == digest for name, digest in ours.items())
         if (shared := tasks[one] & tasks[other]) and not is_same:
             where = " and on ".join(f"{', '.join(sorted(hosts[code]))} (code {code})" for code in (one, other))

@@ -86,7 +86,8 @@ def _plain_quotes(text: str) -> str:
 
 def _levels(value: Any) -> int:
     """Return how deeply the lists and dictionaries in `value` are nested."""
-    count, level = 0, [value]
+    count = 0
+    level = [value]
     while level := [item for item in level if isinstance(item, (list, dict))]:
         count += 1
         level = [item for each in level for item in (each.values() if isinstance(each, dict) else each)]
@@ -102,7 +103,8 @@ def _too_deep(name: str, levels: int) -> InvalidArgument:
 
 def _as_json(found: re.Match[str]) -> str:
     """Convert one token of almost valid JSON to valid JSON."""
-    kind, part = found.lastgroup, found[0]
+    kind = found.lastgroup
+    part = found[0]
     if kind == "single":
         return json.dumps(re.sub(r"\\(.)", r"\1", part[1:-1]), ensure_ascii=False)
     if kind == "comma":

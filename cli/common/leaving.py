@@ -96,7 +96,8 @@ def hand_over(client: Client, own: Belongings, user: str, heir: str) -> dict[str
     _check(client, own, users, users[user], to)
     for schedule in own.schedules:
         client.schedules.give(schedule.name, heir)
-    now_ms, taken = round(time.time() * 1000), {each.name for each in client.users.tokens(heir)}
+    now_ms = round(time.time() * 1000)
+    taken = {each.name for each in client.users.tokens(heir)}
     made: dict[str, str] = {}
     for token in own.tokens:
         if _lasts(token, now_ms):

@@ -158,7 +158,8 @@ class Options:
         from ...client.connection.io_loop import NOT_ATTEMPTED
         from ...client.session.session import ONLY_REPLICAS
 
-        was_silent, log.disabled = log.disabled, log.disabled or self.json
+        was_silent = log.disabled
+        log.disabled = log.disabled or self.json
         try:
             yield
         except (NoQuorum, Timeout, Closed) as error:

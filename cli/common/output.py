@@ -40,7 +40,9 @@ WRAPPED_MIN: Final = 30  # Spare columns are omitted before a cell is wrapped at
 ESCAPES: Final = "penstock-escapes"
 # The recursion limit. A value can be nested 1,024 levels deep, and each level takes several calls.
 CALLS_MAX: Final = 5_000
-MS, BYTES = "_ms", "bytes"  # The suffixes of field names that hold times and sizes.
+# The suffixes of field names that hold times and sizes.
+MS = "_ms"
+BYTES = "bytes"
 COUNT_S: Final = 1.0  # Seconds between updates of the counter that `counted` shows.
 COUNT_EACH: Final = 100
 CLEAR_LINE: Final = "\r\x1b[K"
@@ -251,13 +253,15 @@ def progress() -> Progress:
 @contextmanager
 def counted(items: Iterable[T], name: str) -> Iterator[Iterator[T]]:
     """Yield an iterator over `items` that shows a running count on stderr, on a terminal and after one second."""
-    due_s, is_shown = time.monotonic() + COUNT_S, False
+    due_s = time.monotonic() + COUNT_S
+    is_shown = False
 
     def each() -> Iterator[T]:
         nonlocal due_s, is_shown
         for number, item in enumerate(items):
             if not number % COUNT_EACH and (now_s := time.monotonic()) >= due_s:
-                due_s, is_shown = now_s + COUNT_S, True
+                due_s = now_s + COUNT_S
+                is_shown = True
                 click.echo(f"\r{number:,} {name}", nl=False, err=True)
             yield item
 

@@ -40,7 +40,8 @@ def placed(command: click.Command, ctx: click.Context, words: Sequence[str]) -> 
         if f"--{name}" not in options
     }
     found: list[tuple[int, str]] = []
-    rest, left = list[str](), iter(words)
+    rest = list[str]()
+    left = iter(words)
     for word in left:
         name, equals, value = word.partition("=")
         if name in flags and (equals or (value := next(left, ""))):
@@ -58,9 +59,10 @@ def placed(command: click.Command, ctx: click.Context, words: Sequence[str]) -> 
     if ctx.ignore_unknown_options or not found:
         return [*words]
     # Otherwise `push --queue a --queue b` would send the message "b".
-    for flag, position in flags.items() if all(each.nargs == 1 for each in command.params) else ():
-        if len(same := [value for place, value in found if place == position]) > 1 and not ctx.resilient_parsing:
-            raise click.UsageError(f"{flag[2:].upper()} takes one value, but got {shlex.join(same)}", ctx)
+    if all(each.nargs == 1 for each in command.params):
+        for flag, position in flags.items():
+            if len(same := [value for place, value in found if place == position]) > 1 and not ctx.resilient_parsing:
+                raise click.UsageError(f"{flag[2:].upper()} takes one value, but got {shlex.join(same)}", ctx)
     return [*values, *rest] if min(found)[0] == 0 else [*rest, *values]
 
 
@@ -108,7 +110,8 @@ def option_hint(error: click.NoSuchOption) -> str:
 
 def arguments_hint(error: click.ClickException, context: click.Context) -> str:
     """Return a hint that shows the command's arguments if too few or too many were given, or ""."""
-    path, known = context.command_path, {name for each in context.command.params for name in each.opts}
+    path = context.command_path
+    known = {name for each in context.command.params for name in each.opts}
     is_missing = isinstance(error, click.MissingParameter) and isinstance(error.param, click.Argument)
     # click raises a plain UsageError only for extra arguments.
     if not is_missing and type(error) is not click.UsageError:

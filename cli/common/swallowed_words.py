@@ -25,7 +25,8 @@ def list_options(ctx: click.Context) -> dict[str, click.Option]:
 
 def find_taken_words(ctx: click.Context, words: Sequence[str]) -> Iterator[TakenWord]:
     """Yield the words that options take as their values."""
-    options, at = list_options(ctx), 0
+    options = list_options(ctx)
+    at = 0
     while at + 1 < len(words) and words[at] != "--" and (ctx.allow_interspersed_args or words[at].startswith("-")):
         if words[at] in options and not options[words[at]].is_flag:
             yield TakenWord(words[at], words[at + 1], words[at + 2] if at + 2 < len(words) else "")

@@ -115,10 +115,12 @@ def _run_with_failover(jobs: int, ranks: int, series: Path | None) -> tuple[Demo
 
         def kill_halfway(done: int, failed: int, total: int) -> None:
             if not facts and done + failed >= total // 2:
-                killed, start_s = client.cluster().node, monotonic()
+                killed = client.cluster().node
+                start_s = monotonic()
                 cluster.nodes[killed].kill()
                 client.describe(QUEUE)  # Only a new primary with a majority can answer this.
-                pause_s, elected = monotonic() - start_s, client.cluster().primary
+                pause_s = monotonic() - start_s
+                elected = client.cluster().primary
                 facts.update(killed=killed, done_before=done, elected=elected, pause_s=round(pause_s, 4))
                 output.note(f"After {done:,} jobs, node {killed} was killed with SIGKILL.")
                 output.note(f"Node {elected} was elected, and served clients after a pause of {pause_s:.2f} s.")

@@ -84,7 +84,8 @@ def _kill_once(drill: Drill, watch: _Watch, confirmed: _Confirmed) -> None:
     watch.wait(lambda: monotonic() - flowing_s > FLOW_S, "the clock did not advance")
     primary = cluster.settle()
     before = confirmed.count()
-    drill.killed, drill.doing = primary, f"node {primary} was killed"
+    drill.killed = primary
+    drill.doing = f"node {primary} was killed"
     drill.kills_s.append(monotonic())
     cluster.nodes[primary].kill()
     # Wait for more than ten new confirmations, because a few may have been sent just before the kill.

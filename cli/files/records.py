@@ -43,7 +43,9 @@ COUNTED: Final = {"message": "messages", "ended": "ended", "group": "groups"}
 OF_SCHEDULES: Final = ("queue", "cron", "tz", "every_ms", "missed", "overlap")
 ANY_QUEUE: Final = "import"  # A request for a value names a queue only for its rights, and an admin has all of them.
 KINDS: Final = (QUEUE, TOPIC, TABLE)  # These share their names.
-ROLE, USER, SCHEDULE = "role", "user", "schedule"
+ROLE = "role"
+USER = "user"
+SCHEDULE = "schedule"
 
 
 class Importer:
@@ -196,7 +198,8 @@ class Importer:
         self._check_valid(records)
         self._check_free(wanted)
         for id, record in wanted.items():
-            kind, name = record["create"], record["name"]
+            kind = record["create"]
+            name = record["name"]
             if kind == SCHEDULE:
                 self._schedules[name] = id
                 continue
@@ -237,14 +240,16 @@ class Importer:
 
     def _check_valid(self, records: list[Record]) -> None:
         """Raise InvalidArgument if the broker would refuse a name, an option, a role or a user."""
-        client, has_users = self._client, self._users or self._client.whoami().kind is not None
+        client = self._client
+        has_users = self._users or self._client.whoami().kind is not None
         users = {user.name for user in client.users.list()} if has_users else set()
         roles = {role.name for role in client.users.roles()} if has_users else set()
         roles |= {it["name"] for it in records if it["create"] == ROLE}
         tables = {it.name for it in client.list_tables()} | {it["name"] for it in records if it["create"] == TABLE}
         names = Counter((it["create"] in KINDS or it["create"], it["name"]) for it in records)
         for record in records:
-            kind, name = record["create"], record["name"]
+            kind = record["create"]
+            name = record["name"]
             try:
                 if not Name().fits(name) or (kind in KINDS and name.startswith("penstock.")):
                     raise InvalidArgument("the name is invalid or reserved", f"give {Name.words}")
@@ -271,7 +276,8 @@ class Importer:
         roles = {role.name: {*role.grants} for role in client.users.roles()} if self._users else {}
         existing: list[str] = []
         for id, record in wanted.items():
-            kind, name = record["create"], record["name"]
+            kind = record["create"]
+            name = record["name"]
             if kind == USER or (kind == ROLE and roles.get(name) in (None, {*record["grants"]})):
                 continue
             if name in (schedules if kind == SCHEDULE else roles if kind == ROLE else names) and not self._is_made(id):
@@ -296,7 +302,9 @@ class Importer:
 
     def _add_part(self, record: Record) -> None:
         """Store a part of a large value. This session claims the value until the import's jobs hold it."""
-        queues, part, step = record.get("queues") or [ANY_QUEUE], body_of(record), self._client.max_message // 2
+        queues = record.get("queues") or [ANY_QUEUE]
+        part = body_of(record)
+        step = self._client.max_message // 2
         args = {
             "id": record["part"],
             "size": record["size"],
@@ -306,8 +314,9 @@ class Importer:
         for at in range(0, len(part), step):
             asked = {**args, "queue": queues[0], "start": record["start"] + at}
             self._client._run(_request("value_put", asked, wire.pack_payload([part[at : at + step]])))
-        for queue in queues[1:] if not record["start"] else ():
-            self._client._run(_request("value_put", {**args, "queue": queue}, None))
+        if not record["start"]:
+            for queue in queues[1:]:
+                self._client._run(_request("value_put", {**args, "queue": queue}, None))
 
     def _keep_answers(self, records: list[Record]) -> None:
         answers = [[record.get("user"), record["once"], record["until_ms"]] for record in records]
@@ -340,7 +349,8 @@ class Importer:
         return [*self._client._run(_request("destinations", {}, None))["names"]]
 
     def _add_schedule(self, record: Record) -> None:
-        name, header = record["schedule"], headers_of(record)
+        name = record["schedule"]
+        header = headers_of(record)
         args: Record = {name: record[name] for name in OF_SCHEDULES if name in record}
         # A paused schedule gets no first due time, because it could fire before we pause it.
         if "next_ms" in record and not record["paused"]:

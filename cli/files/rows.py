@@ -207,7 +207,8 @@ def parts(items: Iterable[T], size_of: Callable[[T], int], count_max: int) -> It
         length = size_of(item)
         if part and (len(part) == count_max or size + length > BATCH_BYTES):
             yield part
-            part, size = [], 0
+            part = []
+            size = 0
         part.append(item)
         size += length
     if part:

@@ -89,7 +89,9 @@ class _Part:
     """Collects the export lines that go into one `restore` request."""
 
     def __init__(self, queue: str, first: int) -> None:
-        self.queue, self._first, self._end = queue, first, first
+        self.queue = queue
+        self._first = first
+        self._end = first
         self._begin()
 
     def _begin(self) -> None:
@@ -122,7 +124,8 @@ class _Part:
         self._begin()
 
     def add(self, line: Line) -> None:
-        record, size = line.record, _body_size(line.record)
+        record = line.record
+        size = _body_size(line.record)
         self._bodies_bytes += size
         self._rows_bytes += line.length - size
         self._ranges += _ranges_of(record)
@@ -164,7 +167,9 @@ class _Part:
         self._headers[name].append(headers_of(record))
 
     def _add_message(self, record: Record) -> None:
-        offset, get, waits = _offset(record), record.get, bool(record.get("after"))
+        offset = _offset(record)
+        get = record.get
+        waits = bool(record.get("after"))
         shape = json.dumps(
             [
                 {name: value for name, value in record.items() if name not in OWN},
@@ -196,7 +201,9 @@ class _Part:
         self._end = offset + 1
 
     def _add_ended(self, record: Record) -> None:
-        offset, count, get = _offset(record), record.get("count", 1), record.get
+        offset = _offset(record)
+        count = record.get("count", 1)
+        get = record.get
         has_body = "text" in record or "base64" in record
         self._rows["ended"].append(
             [

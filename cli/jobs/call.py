@@ -46,7 +46,8 @@ def call(
     Example:
       penstock job call forecast '{"assets": [0, 1, 2]}' --timeout 10s
     """
-    value, chosen = parse_json(arguments, "ARGUMENTS"), given(values)
+    value = parse_json(arguments, "ARGUMENTS")
+    chosen = given(values)
     known = task_of(options, queue, tasks, task)
     spec = spec_of(queue, task, known, chosen)
     if known is not None:

@@ -52,7 +52,8 @@ EXAMPLES: Final = {
 
 def kind_of(annotation: Any) -> str | None:
     """Return the kind of column that fits a type annotation, or None if the annotation does not decide it."""
-    origin, arguments = typing.get_origin(annotation), typing.get_args(annotation)
+    origin = typing.get_origin(annotation)
+    arguments = typing.get_args(annotation)
     if origin is typing.Annotated:
         return kind_of(arguments[0])
     if origin is typing.Literal:
@@ -72,7 +73,11 @@ def kind_of(annotation: Any) -> str | None:
 
 
 def _common(kinds: set[str | None]) -> str | None:
-    return "float" if kinds == {"int", "float"} else kinds.pop() if len(kinds) == 1 else ANY
+    if kinds == {"int", "float"}:
+        return "float"
+    if len(kinds) == 1:
+        return kinds.pop()
+    return ANY
 
 
 @lru_cache(maxsize=4096, typed=True)
@@ -180,7 +185,8 @@ class Cells:
 
     def _inferred(self, place: int, role: str | None) -> str:
         first = self._first[place]
-        number, flag = first.get("number"), first.get("flag")
+        number = first.get("number")
+        flag = first.get("flag")
         word = first.get("word") or flag
         if "guarded" in first:
             self._note(first["guarded"], "which keeps its apostrophe")

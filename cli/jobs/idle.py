@@ -29,10 +29,12 @@ def explain_if_idle(client: Client, waiting: Callable[[], Iterable[Job]], option
     from ...client.jobs.idle import PATIENCE_S, why_not_taken
 
     options.outlast_elections(client)
-    stopping, log = threading.Event(), logging.getLogger("penstock.idle")
+    stopping = threading.Event()
+    log = logging.getLogger("penstock.idle")
 
     def look() -> None:
-        pause_s, reasons = PATIENCE_S, dict[str, None]()
+        pause_s = PATIENCE_S
+        reasons = dict[str, None]()
         while not reasons and not stopping.wait(pause_s):
             pause_s *= LOOK_AGAIN
             with suppress(PenstockError):  # The thread that waits for the jobs gets the same error and reports it.

@@ -118,7 +118,8 @@ def wait(options: Options, ids: tuple[str, ...], latest: bool) -> int:
         for array in arrays:
             array.statuses()  # Fail early if the jobs do not exist. A mistyped range could cover billions of jobs.
         wait_for(client, arrays, " ".join(ids), options)
-        code, told = OK, set[str]()
+        code = OK
+        told = set[str]()
         for array in arrays:
             row, done = row_of(next(outcomes_of(array))) if len(array) == 1 else _outcome_of_all(array)
             code = code if done else FAILED
@@ -206,7 +207,9 @@ def result(
         note_mixed_code(jobs, options)
         if is_raw:
             return Outputs(client, jobs, options.json).print_all() and FAILED
-        code, told, has_pickles = OK, set[str](), False
+        code = OK
+        told = set[str]()
+        has_pickles = False
         for outcome in outcomes_of(jobs):
             output.print_json(outcome.value)
             has_pickles = has_pickles or note_pickles(outcome.value, options)

@@ -43,8 +43,14 @@ class Outputs:
     """
 
     def __init__(self, client: Client, jobs: JobArray, as_json: bool, frees: bool = False) -> None:
-        self._client, self._jobs, self._as_json, self._frees = client, jobs, as_json, frees
-        self._printed, self._cancelled, self._code, self._next_s = 0, 0, OK, 0.0
+        self._client = client
+        self._jobs = jobs
+        self._as_json = as_json
+        self._frees = frees
+        self._printed = 0
+        self._cancelled = 0
+        self._code = OK
+        self._next_s = 0.0
         self._failed: set[int] = set()  # The indexes of the commands that have failed.
         self._has_confined_failure = False
 
@@ -84,14 +90,18 @@ class Outputs:
 
     def _next(self, count: int) -> JobArray:
         """Return up to `count` of the first jobs whose outputs are not printed yet."""
-        jobs, spans = self._jobs, []
+        jobs = self._jobs
+        spans = []
         for (first, size), index in zip(jobs._spans, jobs._starts, strict=False):
-            start, end = max(index, self._printed), min(index + size, self._printed + count)
+            start = max(index, self._printed)
+            end = min(index + size, self._printed + count)
             spans += [(first + start - index, end - start)] * (start < end)
         return type(jobs)(jobs._connection, jobs.queue, spans, jobs._cursor)
 
     def _print(self, outcome: JobOutcome) -> None:
-        error, result, is_whole = outcome.error, outcome.value, True
+        error = outcome.error
+        result = outcome.value
+        is_whole = True
         if isinstance(error, CommandFailed):
             result = {"exit_code": error.exit_code, "stdout": error.stdout, "stderr": error.stderr}
             self._has_confined_failure |= outcome.status != JobStatus.CANCELLED and _has_exited_confined(error)
@@ -119,7 +129,8 @@ class Outputs:
             self._failed.add(self._printed)
         if self._frees and is_long:
             self._client.job(outcome.id).forget()
-        self._printed, self._cancelled = self._printed + 1, self._cancelled + is_cancelled
+        self._printed = self._printed + 1
+        self._cancelled = self._cancelled + is_cancelled
         self._code = self._code or (OK if is_cancelled else _exit_code(error)) or (OK if is_whole else FAILED)
 
 
@@ -163,7 +174,8 @@ def _print_stream(client: Client, id: str, stream: str, text: str) -> bool:
 
 def _writer(stream: str) -> Callable[[bytes], None]:
     """Return a function that writes to a stream. A terminal gets text without control characters."""
-    file, decoder = getattr(sys, stream), codecs.getincrementaldecoder("utf-8")("replace")
+    file = getattr(sys, stream)
+    decoder = codecs.getincrementaldecoder("utf-8")("replace")
 
     def write(data: bytes) -> None:
         if data:

@@ -66,7 +66,9 @@ def split_lists(
     is true, that also holds for a command without a placeholder. Raises InvalidArgument.
     """
     at = next((at for at, word in enumerate(command) if word in LISTS), len(command))
-    words, lists, marks = command[:at], list[list[str]](), list[str]()
+    words = command[:at]
+    lists = list[list[str]]()
+    marks = list[str]()
     is_ours = (appends and at) or any(map(OF_FILES.search, words))
     if not is_ours or any(posixpath.basename(word) in PARALLEL for word in words):
         return [*command], []
@@ -134,7 +136,8 @@ def commands_for_lists(words: Sequence[str], lists: Sequence[Sequence[str]], war
             raise InvalidArgument("the command does not use the lists", "write {1}, {2} and so on")
         if any(map(applies, every)):
             warn("each item is appended to the command, because {#} is its only placeholder")
-        words, used = [*words, "{}"], [*used, [*OF_FILES.finditer("{}")]]
+        words = [*words, "{}"]
+        used = [*used, [*OF_FILES.finditer("{}")]]
     _refuse_code(words, {at: each[0][0] for at, each in enumerate(used) if each})
     for number, items in enumerate(product(*lists), 1):  # noqa: B007  # `fill` reads both variables.
         yield [OF_FILES.sub(fill, word) for word in words]
@@ -168,7 +171,8 @@ def find_formats(words: Sequence[str], names: Collection[str]) -> list[str]:
 
 def check_columns(words: Sequence[str], names: Collection[str], warn: Warn, needs_column: bool = True) -> None:
     """Raise InvalidArgument if the command misspells a column, would run a cell as code, or lacks a needed column."""
-    used, has_script = {}, any(map(WITH_BRACES.search, words))
+    used = {}
+    has_script = any(map(WITH_BRACES.search, words))
     spelled = {re.sub(r"\W", "_", name.lower()): name for name in names}
     for text in placeholders_of_lists(words):
         if text[1:-1] not in names:
@@ -225,8 +229,14 @@ def _calls_shell(words: Sequence[str], at: int) -> bool:
 
 def _scripts(program: str, words: Sequence[str], at: int) -> list[int]:
     """Return the indexes of the words that the interpreter at index `at` takes as a script on its command line."""
-    letters = "c" if SHELL.fullmatch(program) else "eE" if EVALUATING.fullmatch(program) else ""
-    has_flag, takes_operand = False, program in ("su", "runuser", "flock")
+    if SHELL.fullmatch(program):
+        letters = "c"
+    elif EVALUATING.fullmatch(program):
+        letters = "eE"
+    else:
+        letters = ""
+    has_flag = False
+    takes_operand = program in ("su", "runuser", "flock")
     for place in range(at + 1, len(words) if letters else 0):
         word = words[place]
         if word.startswith(("-", "+")):

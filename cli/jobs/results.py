@@ -32,7 +32,9 @@ def print_results(client: Client, jobs: JobArray, options: Options) -> int:
         for line in dict.fromkeys(line for job in jobs[:1] for line in job.describe().lines):
             if line.startswith(NOTE) or f" WARNING job {jobs[0].id} {NOTE}" in line:
                 output.warn(line.partition(NOTE)[2], options.json)
-    code, lost, told = OK, None, set[str]()
+    code = OK
+    lost = None
+    told = set[str]()
     for outcome in outcomes_of(jobs):
         try:
             row, done = row_of(outcome)

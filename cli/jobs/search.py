@@ -205,7 +205,8 @@ def _rows(
         page_size = min(page_size, limit, ITEMS_MAX)
         page = client.search_jobs(queue, newest=not oldest, limit=page_size, after=after, **wanted)
         yield from page.jobs
-        limit, after = limit - len(page.jobs), page.next
+        limit = limit - len(page.jobs)
+        after = page.next
         page_size *= 2
         if after is None:
             return
@@ -241,7 +242,8 @@ def _fields(row: JobRow) -> dict[str, Any]:
 
 def _cells(row: JobRow, is_sorted: bool = False) -> dict[str, Any]:
     """Return a job's row for text output. In a sorted list, a running job shows how long it has run so far."""
-    (begun, ran), run = row._times(time.time() if is_sorted and row.status == JobStatus.RUNNING else None), row.run
+    (begun, ran) = row._times(time.time() if is_sorted and row.status == JobStatus.RUNNING else None)
+    run = row.run
     cells: dict[str, Any] = output.jsonable(row)
     return cells | {
         "task": row.call or row.task,

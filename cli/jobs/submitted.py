@@ -57,7 +57,8 @@ def note_retention(client: Client, jobs: JobArray, options: Options) -> None:
         kept_ms = client.describe(jobs.queue).options["result_ttl_ms"]
         kept = duration_text(kept_ms)
     except PenstockError:  # The jobs are stored, so their ids must be printed in any case.
-        kept_ms, kept = 0, "the queue's --result-ttl"
+        kept_ms = 0
+        kept = "the queue's --result-ttl"
     since = "the last job" if keeps_arrays(client._connection) else "each job"
     output.note(f"results are kept for {kept} after {since} ends; for longer: {keep_longer(jobs.queue, kept_ms)}")
 

@@ -28,7 +28,8 @@ def named_jobs(client: Client, id: str, latest: bool) -> JobArray:
 
     if "/" in id:
         return client.job_array(id).latest() if latest else client.job_array(id)
-    submitted, jobs = client.describe(id).next, client.jobs(id)
+    submitted = client.describe(id).next
+    jobs = client.jobs(id)
     limit = describe_reading_limit(client, id) if len(jobs) < submitted else ""
     if not jobs and limit:
         raise NotFound(f"queue {id} has no jobs of yours to save", limit)
@@ -63,7 +64,8 @@ def save_parquet(jobs: JobArray, target: str) -> int:
     """Write the jobs as a Parquet file, which keeps their values and types."""
     from ...client.jobs.frames import library, to_arrow  # Imported late to keep startup fast.
 
-    parquet, counts = library("pyarrow.parquet", "parquet"), Counter[str]()
+    parquet = library("pyarrow.parquet", "parquet")
+    counts = Counter[str]()
     warnings: set[str] = set()
     table, as_json = to_arrow((row | more for row, more in _rows(jobs, target, counts)), warnings)
     for warning in warnings:

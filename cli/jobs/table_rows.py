@@ -35,7 +35,8 @@ def jobs_of(table: TableFile, has_header: bool, strings: Collection[str], note: 
     `has_header` says that the user has named the header line. If the first column is among the columns that the user
     has declared as `strings`, no row is taken for a total, a comment or a footnote. Raises InvalidArgument.
     """
-    header, where = table.header, f"{table.name}, line {table.header.number}"
+    header = table.header
+    where = f"{table.name}, line {table.header.number}"
     sample = [*islice(table.lines, SAMPLE)]
     if header.cells[0].startswith(("{", "[")):
         raise InvalidArgument(f"{where} looks like JSON", "write one object on each line, and nothing else")
@@ -79,7 +80,8 @@ def _is_index(sample: list[Line], place: int) -> bool:
 
 
 def _check_header(table: TableFile, sample: list[Line], is_single: bool, note: Note) -> None:
-    header, where = table.header, f"{table.name}, line {table.header.number}"
+    header = table.header
+    where = f"{table.name}, line {table.header.number}"
     if value := next(filter(is_number, header.cells), None):
         raise InvalidArgument(
             f"{where}: the header has the number {value} instead of a name",
@@ -91,7 +93,8 @@ def _check_header(table: TableFile, sample: list[Line], is_single: bool, note: N
         raise InvalidArgument(f"{where} could be a title or the header", "name the header with --header-line")
     if table.titles:
         note(f"the header is line {header.number} of {table.name}, and the lines above it are skipped")
-    names, rows = header.cells[0].lstrip("# ").split(), [line.cells[0].split() for line in sample]
+    names = header.cells[0].lstrip("# ").split()
+    rows = [line.cells[0].split() for line in sample]
     if table.delimiter == NOTHING and len(names) > 1 and all(len(row) == len(names) for row in rows):
         numeric = [column for column in zip(*rows, strict=True) if all(map(is_number, column))]
         doubt = f"the columns of {table.name} seem to be separated by spaces"
@@ -103,7 +106,10 @@ def _check_header(table: TableFile, sample: list[Line], is_single: bool, note: N
 def _not_jobs(table: TableFile, sample: list[Line], place: int, note: Note) -> set[int]:
     """Return the line numbers of totals and comments. Raise InvalidArgument for a row that may or may not be a job."""
     keep = f"--type {table.header.cells[place] + '=str'!r}"
-    skipped, marked, tail, count = set[int](), list[int](), deque[Line](maxlen=TAIL + 1), 0
+    skipped = set[int]()
+    marked = list[int]()
+    tail = deque[Line](maxlen=TAIL + 1)
+    count = 0
     are_data = 2 * sum(line.cells[0][:1] == "#" for line in sample) > len(sample) and sample[0].cells[0][:2] != "# "
     has_numbers = all(is_number(line.cells[0].lstrip("# ")) for line in sample)
     for line in table.lines:
@@ -147,7 +153,8 @@ def _totals(
             raise InvalidArgument(
                 f"{where} looks like a statistic", f"delete the line, or give {keep} to make it a job"
             )
-    line, place = tail[-1], int(len(tail[-1].cells) > 2 and not table.header.cells[0])
+    line = tail[-1]
+    place = int(len(tail[-1].cells) > 2 and not table.header.cells[0])
     if not last and line.cells[place].lower() in ("", "all") and len(line.cells) > 1:
         named = Line(line.number, [*[""] * place, "total", *line.cells[place + 1 :]])
         if _sums_up(named, without_last(1)):
@@ -157,7 +164,9 @@ def _totals(
 
 def _note_odd_rows(table: TableFile, note: Note) -> None:
     """Point out subtotals, and cells into which a stray quotation mark may have merged rows."""
-    subtotals, merged, before = list[int](), list[int](), table.header
+    subtotals = list[int]()
+    merged = list[int]()
+    before = table.header
     for line in chain(table.lines, [Line(2**62, [""])]):
         if line.cells[0][-5:].lower() in ("total", "ebnis", "summe") and SUBTOTAL.fullmatch(line.cells[0]):
             subtotals += [line.number] * (not is_summary(line))
@@ -198,7 +207,10 @@ def _sums_up(last: Line, above: Iterable[Line]) -> bool:
     at, word = next((at, cell.lower()) for at, cell in enumerate(last.cells) if cell)
     others = [place for place, cell in enumerate(last.cells) if cell and place != at]
     sums = {(place, mark): 0.0 for place in others for mark in OTHER}
-    varying, filled, count, is_method = set[int](), {*range(len(last.cells))}, 0, False
+    varying = set[int]()
+    filled = {*range(len(last.cells))}
+    count = 0
+    is_method = False
     for line in above:
         for place, mark in sums:
             sums[place, mark] += number(line.cells[place] or "0", mark)

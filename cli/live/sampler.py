@@ -76,13 +76,15 @@ class Sampler:
             while not self._stopping:
                 self._wanted.clear()
                 is_due = overview is None or time.monotonic() >= due_s
-                self._asked_s, (page, opened) = time.monotonic(), self._asked
+                self._asked_s = time.monotonic()
+                (page, opened) = self._asked
                 try:
                     if overview is None:
                         overview = self._client.overview()
                     elif is_due:
                         overview.refresh()
-                    self._latest, self._error = take_sample(self._client, overview, {page}, opened), ""
+                    self._latest = take_sample(self._client, overview, {page}, opened)
+                    self._error = ""
                 except PenstockError as error:
                     self._error = error.message
                 self._asked_s = None

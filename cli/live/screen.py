@@ -52,7 +52,8 @@ def draw(sample: Sample, history: History, view: View, width: int, height: int, 
     foot = [_foot(view, width)] if height >= TALL or view.typing else []
     body_height = max(0, height - len(head) - len(foot))
     if view.page in sample.refused:
-        body, scroll = [_cut(Text(one_line(sample.refused[view.page]), "yellow"), width)], 0
+        body = [_cut(Text(one_line(sample.refused[view.page]), "yellow"), width)]
+        scroll = 0
     else:
         body, scroll = _body(sample, history, view, width, body_height)
     if trouble:
@@ -91,7 +92,8 @@ def _title(sample: Sample, width: int) -> Text:
 
 def _rates(sample: Sample, history: History, width: int) -> Iterator[Text]:
     """Yield the two header lines for incoming and outgoing messages, each with a rate, a sparkline and counts."""
-    totals, spark = sample.totals, max(0, min(SPARK, width - 56))
+    totals = sample.totals
+    spark = max(0, min(SPARK, width - 56))
     published, settled = zip(*history.totals, strict=True) if history.totals else ((), ())
     waiting = [("ready", totals.ready), ("leased", totals.leased), ("delayed", totals.delayed)]
     waiting += [("waiting", totals.waiting)] if totals.waiting else []
@@ -231,7 +233,11 @@ def node_columns(cluster: ClusterInfo) -> Sequence[Column[MemberInfo]]:
     def role(member: MemberInfo) -> str:
         if member.node == cluster.primary:
             return "primary"
-        return "DOWN" if not cluster.answers(member) else "replica" if member.voter else "learner"
+        if not cluster.answers(member):
+            return "DOWN"
+        if member.voter:
+            return "replica"
+        return "learner"
 
     styles = {"primary": "green", "DOWN": "bold red", "learner": "yellow"}
     return (

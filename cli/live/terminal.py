@@ -27,7 +27,8 @@ from .view import BACKSPACE, ENTER, ESCAPE
 ENDS: Final = (signal.SIGINT, signal.SIGTERM)
 WATCHED: Final = (*ENDS, signal.SIGTSTP, signal.SIGCONT, signal.SIGWINCH)
 # A terminal may draw a character wider than we expect. Turning wrapping off keeps that from shifting the lines below.
-NO_WRAP, WRAP = "\x1b[?7l", "\x1b[?7h"
+NO_WRAP = "\x1b[?7l"
+WRAP = "\x1b[?7h"
 NAMED: Final = {
     "\x1b": ESCAPE, "\r": ENTER, "\n": ENTER, "\x7f": BACKSPACE, "\b": BACKSPACE,
     "\x1b[A": "up", "\x1b[B": "down", "\x1b[5~": "page up", "\x1b[6~": "page down",

@@ -94,7 +94,8 @@ def _print_once(client: Client, view: View, interval_s: float) -> None:
     """Print the statistics once. This takes two samples, because rates need an interval."""
     from .screen import arranged, draw
 
-    overview, history = client.overview(), History(interval_s)
+    overview = client.overview()
+    history = History(interval_s)
     history.add(take_sample(client, overview, ()))
     time.sleep(interval_s)
     overview.refresh()
@@ -119,7 +120,8 @@ def _print_objects(client: Client, view: View, interval_s: float, once: bool) ->
 
     ended = threading.Event()
     signals = stop_by_signal(ended.set)
-    overview, history = client.overview(), History(interval_s)
+    overview = client.overview()
+    history = History(interval_s)
     is_away = False
     while not ended.wait(interval_s):
         try:
@@ -154,7 +156,8 @@ def _show(client: Client, view: View, interval_s: float) -> int:
     from .screen import arranged, draw
     from .terminal import Terminal
 
-    history, sample = History(interval_s), None
+    history = History(interval_s)
+    sample = None
     with Terminal() as terminal, Sampler(client, interval_s, terminal.wake) as sampler:
         while not view.ended and terminal.ended_by is None:
             sampler.ask(view.page, view.selected if view.opened else "")

@@ -8,7 +8,9 @@ from typing import Final
 from .figures import JOBS, QUEUES, TABS
 
 SORTS: Final = {"r": "ready", "l": "leased", "d": "dead", "i": "in", "o": "out", "n": "name", "a": "age"}
-ESCAPE, ENTER, BACKSPACE = "escape", "enter", "backspace"
+ESCAPE = "escape"
+ENTER = "enter"
+BACKSPACE = "backspace"
 MOVES: Final = {"up": -1, "down": 1, "page up": -10, "page down": 10, "home": -(10**9), "end": 10**9}
 
 
@@ -59,9 +61,12 @@ class View:
             else:
                 self.selected = self.filter = ""
         elif self.tab == QUEUES and key == ENTER and self.order:
-            self.selected, self.opened = self.selected or self.order[0], not self.opened
+            self.selected = self.selected or self.order[0]
+            self.opened = not self.opened
         elif self.tab == QUEUES and key in SORTS:
-            self.sort, self.order, self.scroll = SORTS[key], [], 0
+            self.sort = SORTS[key]
+            self.order = []
+            self.scroll = 0
 
     def _type(self, key: str) -> None:
         if key in (ENTER, ESCAPE):
@@ -74,7 +79,9 @@ class View:
         self.scroll = 0
 
     def _show(self, tab: str) -> None:
-        self.tab, self.opened, self.scroll = tab, False, 0
+        self.tab = tab
+        self.opened = False
+        self.scroll = 0
 
     def _move(self, lines: int) -> None:
         if self.page != QUEUES:

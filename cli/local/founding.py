@@ -42,7 +42,8 @@ def check_name(own: Address) -> None:
 
 def announce(config: Config, own: Address) -> None:
     """Tell the user what starting a cluster means for the data, the logins and the settings on this host."""
-    data, default = Path(config.node.data), Config()
+    data = Path(config.node.data)
+    default = Config()
     if not (data / DATA).exists():
         earlier = []
         with suppress(InvalidArgument):  # Saving the new login will report a damaged file.

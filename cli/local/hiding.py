@@ -20,15 +20,18 @@ import sys
 from collections.abc import Sequence
 from contextlib import suppress
 
-_CLONE_NEWNS, _CLONE_NEWUSER = 0x20000, 0x10000000
-_MS_RDONLY, _MS_BIND = 1, 4096
+_CLONE_NEWNS = 0x20000
+_CLONE_NEWUSER = 0x10000000
+_MS_RDONLY = 1
+_MS_BIND = 4096
 PASSED = b"PENSTOCK_PASSED_"  # A pool of 0.9.0 puts this prefix before the variables of a command.
 CANNOT_START = 126
 
 
 def hide(paths: Sequence[str]) -> None:
     """Hide these absolute paths from this process and its descendants. Raises OSError."""
-    library, directory = ctypes.CDLL(None, use_errno=True), os.getcwd()
+    library = ctypes.CDLL(None, use_errno=True)
+    directory = os.getcwd()
     _enter_namespaces(library)
     for path in paths:
         if os.path.isdir(path):
@@ -41,7 +44,8 @@ def hide(paths: Sequence[str]) -> None:
 
 
 def _enter_namespaces(library: ctypes.CDLL) -> None:
-    user, group = os.geteuid(), os.getegid()
+    user = os.geteuid()
+    group = os.getegid()
     if user == 0:
         _unshare_with_all_ids(library)
     else:

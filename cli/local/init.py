@@ -107,7 +107,8 @@ def _write_units(directory: Path, is_copied: bool) -> None:
                 f"set `data` in {EXAMPLE} back and run `penstock up --systemd` instead"
             )
         output.note(f"wrote {write_unit(folder, install_dir)}")
-    owned, unit = shlex.quote(str(install_dir)), shlex.quote(str(install_dir / UNIT_FILE))
+    owned = shlex.quote(str(install_dir))
+    unit = shlex.quote(str(install_dir / UNIT_FILE))
     output.note(
         f"To start it, run as root on its host: useradd --system penstock; chown -R penstock: {owned}; "
         f"install -m 644 {unit} /etc/systemd/system/; systemctl enable --now penstock"
@@ -115,7 +116,8 @@ def _write_units(directory: Path, is_copied: bool) -> None:
 
 
 def _init_node(options: Options, directory: Path, node: int, force: bool) -> None:
-    config, key_file = directory / EXAMPLE, directory / KEY_FILE
+    config = directory / EXAMPLE
+    key_file = directory / KEY_FILE
     public_key = key_in(directory)
     if config.exists() and not force:
         output.note(f"{config} exists and is kept; --force overwrites it")
@@ -182,7 +184,8 @@ def _init_joining(options: Options, directory: Path, node: int | None, joined: P
     # If the broker has no users, listen for clients on loopback only. A public endpoint would turn on authentication
     # for this node alone.
     peers[new] = address = address_at(host, new, key_in(directory), None if config.has_users else "127.0.0.1")
-    given, default = _shared_settings(config), _shared_settings(Config())
+    given = _shared_settings(config)
+    default = _shared_settings(Config())
     changes = [
         (rf"(?m)^{'# ' * (key == 'max_value')}{key} = \S+", f"{key} = {text}")
         for key, text in given.items()
@@ -201,7 +204,8 @@ def _shared_settings(config: Config) -> dict[str, str]:
 
     For example, a new node with a smaller `map_size` would fill up early and block the other nodes.
     """
-    cluster, storage = config.cluster, config.storage
+    cluster = config.cluster
+    storage = config.storage
     return {
         "name": json.dumps(cluster.name),
         "election_timeout": f'"{cluster.election_ms}ms"',

@@ -39,11 +39,12 @@ def _find_token(lines: Iterable[str]) -> Token:
     text = ""
     for line in islice(lines, LINES_MAX):
         start = 0 if text else line.find(TOKEN_PREFIX)
-        for word in re.findall(r"[\w-]+", line[start:], re.ASCII) if start >= 0 else ():
-            try:
-                return Token.parse(text := text + word)
-            except InvalidArgument:
-                continue
+        if start >= 0:
+            for word in re.findall(r"[\w-]+", line[start:], re.ASCII):
+                try:
+                    return Token.parse(text := text + word)
+                except InvalidArgument:
+                    continue
     return Token.parse(text)
 
 
@@ -51,7 +52,8 @@ def _read_hidden(prompt: str) -> Generator[str, None, None]:
     """Yield typed lines until an empty one. `getpass` would discard all but the first of several pasted lines."""
     import termios
 
-    before, silent = termios.tcgetattr(sys.stdin), termios.tcgetattr(sys.stdin)
+    before = termios.tcgetattr(sys.stdin)
+    silent = termios.tcgetattr(sys.stdin)
     silent[3] &= ~termios.ECHO
     termios.tcsetattr(sys.stdin, termios.TCSADRAIN, silent)
     try:

@@ -115,7 +115,8 @@ def _set_up_first(
 
 def _set_up_again(source: str | None, config: Config, name: str, is_named: bool, join: str | None) -> Config:
     """Handle --host and --join on a host that is a node already."""
-    data, known = Path(config.node.data), host_of(config)
+    data = Path(config.node.data)
+    known = host_of(config)
     if name != known and (is_named or not is_own(known)):
         if join is not None or (file_system_of(data).is_shared and not is_own(known)):
             raise _refuse_name(data, known, name)
@@ -131,7 +132,9 @@ def _set_up_again(source: str | None, config: Config, name: str, is_named: bool,
 
 def _rename(source: str | None, config: Config, name: str) -> Config:
     """Give the only node of a cluster a new name. The log decides whether it is alone, because no file lists all."""
-    data, node, known = Path(config.node.data), config.node.id, host_of(config)
+    data = Path(config.node.data)
+    node = config.node.id
+    known = host_of(config)
     own = address_at(name, 1, read_keys(key_path(config, source)).public)
     if config.cluster.join and not (data / DATA).exists():
         raise _refuse_name(data, known, name)
@@ -227,7 +230,8 @@ def _join(invitation: Token, keys: KeyPair, own: Address, data: Path) -> str:
     host = parse(own.client).host
     with listening(own.client, accepts=False), listening(own.listen) as first, listening(own.publish) as second:
         with _connect(invitation, keys) as client:
-            node, address = _add(client, own), published_address(client._connection)
+            node = _add(client, own)
+            address = published_address(client._connection)
         others = address._replace(nodes={at: key for at, key in address.nodes.items() if key != keys.public})
         with connect_with(Token(others, keys.secret), CONNECT_S) as client:
             if first.wait(DIAL_S) and second.wait(DIAL_S):
@@ -307,7 +311,8 @@ def _has_place(info: ClusterInfo, own: Address) -> bool:
     silent = [it for it in info.members if not info.answers(it)]
     if silent:  # A learner whose port is open only waits for the other learner.
         it = next((it for it in silent if first_unreachable([it.endpoint])), silent[0])
-        host, state = parse(it.endpoint or "").host, "does not answer" if it.voter else "has not finished joining"
+        host = parse(it.endpoint or "").host
+        state = "does not answer" if it.voter else "has not finished joining"
         raise Refused(
             f"the cluster already has three nodes, but node {it.node} on {host} {state}",
             f"to take its place, run `penstock cluster remove {host} --yes` on a node's host, and repeat this "
@@ -322,7 +327,9 @@ def wait_for_third(source: str | None, config: Config) -> Config:
     With two voters, the loss of either would stop both. An open client port tells the other learner that this node has
     passed its checks.
     """
-    data, node, told = Path(config.node.data), config.node.id, ""
+    data = Path(config.node.data)
+    node = config.node.id
+    told = ""
     token = node_token(data, key_path(config, source))
     assert token is not None
     own = next(peer.client for peer in config.cluster.peers if peer.id == node)

@@ -47,7 +47,8 @@ def run_in(broker: Shown, command: Sequence[str], folder: Path) -> int:
 def followed_study(study: Path) -> Iterator[Shown]:
     """Like `shown_study`, but if the program ends in the meantime, the endpoint leads to what it has left."""
     with TemporaryDirectory(prefix="penstock-look-") as directory, ExitStack() as source:
-        link, is_over = Path(directory, "socket"), threading.Event()
+        link = Path(directory, "socket")
+        is_over = threading.Event()
 
         def show() -> Shown:
             broker = source.enter_context(shown_study(study))

@@ -46,7 +46,9 @@ class MemberCare:
     """A thread that acts at the node's start, and then sets `has_greeted`. It acts again when the members change."""
 
     def __init__(self, config: Config, key_file: Path, is_founding: bool) -> None:
-        self._config, self._key_file, self._is_founding = config, key_file, is_founding
+        self._config = config
+        self._key_file = key_file
+        self._is_founding = is_founding
         self.is_founding = is_founding  # Unlike `_is_founding`, this stays true.
         self._data = Path(config.node.data)
         self._is_complete = False
@@ -54,7 +56,8 @@ class MemberCare:
         threading.Thread(target=self._run, name="penstock-members", daemon=True).start()
 
     def _run(self) -> None:
-        seen, quiet_until_s = None, time.monotonic() + CONNECT_S
+        seen = None
+        quiet_until_s = time.monotonic() + CONNECT_S
         while True:
             time.sleep(LOOK_S if self.has_greeted.is_set() else LOOK_S / 10)
             token = None
@@ -72,7 +75,8 @@ class MemberCare:
                     self.has_greeted.set()
 
     def _look(self, client: Client) -> None:
-        members, node = client.cluster().members, self._config.node.id
+        members = client.cluster().members
+        node = self._config.node.id
         save_login(client, node, host_of(self._config), self._is_founding)
         admins = _list_admins(client)
         tokens = [token for token in client.users.tokens() if token.user in admins]
@@ -97,11 +101,13 @@ class MemberCare:
             free = next(name for number in count(2) if (name := f"{INVITATION}-{number}") not in names)
             output.note(f"If you need another invitation for --join, run: penstock token add {free} --ttl 1h")
         # These are set last, so that all steps are repeated if a request has failed.
-        self._is_complete, self._is_founding = is_complete, False
+        self._is_complete = is_complete
+        self._is_founding = False
         self.has_greeted.set()
 
     def _invite(self, client: Client) -> None:
-        token, file = _new_token(client, INVITATION, "1h"), self._data / INVITATION
+        token = _new_token(client, INVITATION, "1h")
+        file = self._data / INVITATION
         write_durably(file, f"{token}\n".encode())
         output.note(
             "On two more hosts, run this command with `--join -` in place of `--host`, and paste the invitation."
@@ -113,7 +119,8 @@ class MemberCare:
 
 def save_login(client: Client, node: int, host: str, is_new: bool) -> None:
     """Store an admin's login for the Unix user who owns the node's key, and update the nodes in all such logins."""
-    name, address = _name_login(host), published_address(client._connection)
+    name = _name_login(host)
+    address = published_address(client._connection)
     try:
         with contexts.changing() as known:
             second = _name_login(f"{address.realm[:6]}-{host}")
@@ -139,10 +146,12 @@ def save_login(client: Client, node: int, host: str, is_new: bool) -> None:
 
 def rename_login(old_host: str, host: str, public_key: str) -> None:
     """Move the login of a node whose host gets a new name, so that `save_login` replaces it."""
-    old, new = _name_login(old_host), _name_login(host)
+    old = _name_login(old_host)
+    new = _name_login(host)
     with suppress(OSError, InvalidArgument), contexts.changing() as known:  # `save_login` reports these errors.
         if old in known.tokens and new not in known.tokens and public_key in known.tokens[old].address.nodes.values():
-            known.tokens[new], known.current = known.tokens.pop(old), new if known.current == old else known.current
+            known.tokens[new] = known.tokens.pop(old)
+            known.current = new if known.current == old else known.current
 
 
 def _name_login(host: str) -> str:

@@ -105,7 +105,8 @@ def node_token(data: Path, key_file: Path) -> Token | None:
 
     if not (data / ADDRESS_FILE).exists():
         return None
-    address, keys = Address.parse((data / ADDRESS_FILE).read_text()), read_keys(key_file)
+    address = Address.parse((data / ADDRESS_FILE).read_text())
+    keys = read_keys(key_file)
     # Prefer the local endpoint. The advertised name may resolve only on other machines, or belong to a router.
     with contextlib.suppress(FileNotFoundError):  # The broker has not started yet.
         here = (data / ENDPOINT_FILE).read_text().split()[0]
@@ -129,7 +130,8 @@ def has_daemon(data: Path) -> bool:
     from ...broker.storage.data_folder import LOCK  # Imported late to keep startup fast.
 
     try:
-        pid, lock = int((data / LOCK).read_text()), (data / LOCK).stat()
+        pid = int((data / LOCK).read_text())
+        lock = (data / LOCK).stat()
     except (OSError, ValueError):
         return False
     # The lock may be held by another command, such as `penstock check`.

@@ -21,7 +21,8 @@ def listening(endpoint: str, accepts: bool = True, needs_greeting: bool = False)
 
     With `needs_greeting`, only connections from ZeroMQ count, and those of port scanners and monitors do not.
     """
-    place, reached = parse(endpoint), threading.Event()
+    place = parse(endpoint)
+    reached = threading.Event()
     is_ipv6 = socket.has_dualstack_ipv6() if place.is_name else ":" in place.host
 
     def accept() -> None:

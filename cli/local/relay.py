@@ -19,7 +19,8 @@ from ..common.options import DEFAULT_ENDPOINT, Command, Options
 from .node_folder import ENDPOINT_FILE, has_daemon
 
 CHUNK_BYTES = 2**18
-STDIN, STDOUT = 0, 1
+STDIN = 0
+STDOUT = 1
 
 
 @click.command(cls=Command)

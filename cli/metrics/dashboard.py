@@ -9,7 +9,9 @@ from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
 SHARES: Final = (0.5, 0.95)
-WIDTH, HEIGHT = 6, 8  # The size of a panel in grid units. A row is 24 units wide.
+# The size of a panel in grid units. A row is 24 units wide.
+WIDTH = 6
+HEIGHT = 8
 SOURCE: Final = {"type": "prometheus", "uid": "${source}"}
 
 
@@ -125,7 +127,8 @@ def _panels() -> Iterator[dict[str, Any]]:
         yield {"type": "row", "title": title, "gridPos": {"x": 0, "y": y, "w": 24, "h": 1}}
         y += 1
         for at, panel in enumerate(panels):
-            x, line = at * WIDTH % 24, at * WIDTH // 24
+            x = at * WIDTH % 24
+            line = at * WIDTH // 24
             yield {
                 "type": "timeseries",
                 "title": panel.title,

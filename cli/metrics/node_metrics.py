@@ -36,7 +36,8 @@ class NodeMetrics:
 
     def read(self) -> Families:
         """Return the current values of all metrics."""
-        client, values = self._client, Families()
+        client = self._client
+        values = Families()
         if self._overview is None:
             self._overview = client.overview()
         else:

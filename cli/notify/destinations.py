@@ -85,7 +85,8 @@ def _tls(destination: Destination, directory: Path) -> ssl.SSLContext:
 
 
 def _mail(notice: Notice, destination: Destination, directory: Path, recipient: str) -> None:
-    sender, message = destination.sender or destination.email[0], EmailMessage(SMTP)
+    sender = destination.sender or destination.email[0]
+    message = EmailMessage(SMTP)
     message["From"], message["To"] = sender, ", ".join(destination.email)
     message["Subject"] = notice.subject.replace("=?", "= ?")  # Otherwise it could be read as an encoded word.
     message["Date"] = formatdate(notice.written_s, localtime=True)

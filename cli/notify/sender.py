@@ -61,7 +61,8 @@ class Sender:
     """Sends the notices of one broker. Call `turn` every few seconds."""
 
     def __init__(self, client: Client, destinations: Sequence[Destination], directory: Path) -> None:
-        self._client, self._directory = client, directory
+        self._client = client
+        self._directory = directory
         self._table = client.table(NOTICES)
         self._destinations = {destination.name: destination for destination in destinations}
         self._seen: dict[int, _Seen] = {}  # By the version with which the row of the watch was created.
@@ -105,7 +106,8 @@ class Sender:
             self._store(row, f"dead{dead}", text, {"dead": dead, "told_s": now_s}, now_s)
 
     def _look_at_study(self, row: Row, queue: str, totals: dict[str, Any], now_s: float) -> None:
-        watch, seen = row.value, self._seen[row.created]
+        watch = row.value
+        seen = self._seen[row.created]
         spans = [(first, count) for first, count in watch["jobs"]]
         of_queue = [totals[name] for name in ("done", "dead", "ready", "leased", "delayed", "waiting")]
         if of_queue == seen.queue and now_s < seen.looked_s + LOOK_AGAIN_S:
@@ -115,13 +117,16 @@ class Sender:
         if not any(counts.get(status) for status in UNFINISHED):
             if now_s < seen.read_s + RETRIES_S:
                 return
-            study, seen.read_s = self._read(queue, spans), now_s
+            study = self._read(queue, spans)
+            seen.read_s = now_s
             counts = dict(+study.counts)
             if not study.unfinished:
                 self._store(row, "ended", texts.ended(study), None, now_s)
                 return
         if counts != seen.jobs or counts.keys() & UNFINISHED == {JobStatus.DELAYED}:
-            seen.jobs, seen.moved_s, seen.is_told_stalled = counts, now_s, False
+            seen.jobs = counts
+            seen.moved_s = now_s
+            seen.is_told_stalled = False
         stalls = watch.get("stalls", 0)
         if counts.get(JobStatus.DEAD) and not watch.get("is_told_dead"):
             study = study or self._read(queue, spans)
@@ -131,12 +136,14 @@ class Sender:
         if not seen.is_told_stalled and now_s >= seen.moved_s + STALLED_S * 2**stalls:
             study = study or self._read(queue, spans)
             if study.progress != seen.progress:
-                seen.progress, seen.moved_s = study.progress, now_s
+                seen.progress = study.progress
+                seen.moved_s = now_s
             elif study.waiting is not None:
                 text = texts.stalled(study, now_s - seen.moved_s, self._client._run(why_late(queue, study.waiting)))
                 self._store(row, f"stalled{stalls}", text, {"stalls": stalls + 1}, now_s)
                 seen.is_told_stalled = True
-        seen.queue, seen.looked_s = of_queue, now_s
+        seen.queue = of_queue
+        seen.looked_s = now_s
 
     def _read(self, queue: str, spans: Sequence[tuple[int, int]]) -> Summary:
         return self._client._run(Summary(queue, spans).read(spans))
@@ -178,8 +185,10 @@ class Sender:
         return [each for each in dict.fromkeys(addresses or [""]) if unsent.errors.get(each, "") is not None]
 
     def _send(self, unsent: _Unsent, recipient: str, now_s: float) -> None:
-        notice, before = unsent.notice, dict(unsent.errors)
-        to, problem = f"{notice.to} ({recipient})" if recipient else notice.to, None
+        notice = unsent.notice
+        before = dict(unsent.errors)
+        to = f"{notice.to} ({recipient})" if recipient else notice.to
+        problem = None
         try:
             if notice.to not in self._destinations:
                 raise NotDelivered(f"the configuration of this node has no [notify.{notice.to}]")

@@ -63,10 +63,12 @@ def parse_digests(digests: str) -> dict[str, str]:
 
 def compare(namespaces: Sequence[Mapping[str, Any]], digests: str) -> Comparison:
     """Compare the modules with these globals, and all that they import. A module that one side lacks is skipped."""
-    theirs, roots = parse_digests(digests), {import_name(each): each for each in namespaces}
+    theirs = parse_digests(digests)
+    roots = {import_name(each): each for each in namespaces}
     files = cache(lambda top: dict(modules.files_of(top, top)))
     found = Comparison(next(iter(roots), ""), {}, [])
-    waiting, seen = [*roots], set()
+    waiting = [*roots]
+    seen = set()
     while waiting:
         if (name := waiting.pop()) in seen or _digest(name) not in theirs:
             continue
@@ -84,7 +86,8 @@ def compare(namespaces: Sequence[Mapping[str, Any]], digests: str) -> Comparison
 
 
 def _source_of(namespace: Mapping[str, Any]) -> Source | None:
-    path, spec = namespace.get("__file__"), namespace.get("__spec__")
+    path = namespace.get("__file__")
+    spec = namespace.get("__spec__")
     if not isinstance(path, str) or not path.endswith(".py"):
         return None
     # IPython's `%run` and autoreload replace code without a new spec.

@@ -52,7 +52,8 @@ class Kept:
 
         The files of a temporary executor need not be claimed. They are then kept as long as the executor.
         """
-        connection, files = self._connection, files_of(self._connection)
+        connection = self._connection
+        files = files_of(self._connection)
         self._epoch = self._epoch or connection.session.epoch
         self.place = self.place._replace(user=(yield from parts.owner_of(connection)))
         id = f"{self.place.user}/{name}"
@@ -95,7 +96,8 @@ class Kept:
 
     def claim_again(self) -> Steps[list[str]]:
         """Claim the values in the current session. Forget those that the broker has lost, and return their names."""
-        epoch, files = self._connection.session.epoch, files_of(self._connection)
+        epoch = self._connection.session.epoch
+        files = files_of(self._connection)
         requests = {name: Request("value_put", item.claim) for name, item in [*self._items.items()] if item.claim}
         yield AllOf([*requests.values()])
         sizes = {name: int(it.args["size"]) for name, it in requests.items()}
@@ -116,7 +118,8 @@ class Kept:
 
     def remove_unneeded(self) -> Steps[None]:
         """Delete the rows that were released."""
-        keys, self._unneeded = self._unneeded, []
+        keys = self._unneeded
+        self._unneeded = []
         return rows.remove(self._connection, self.place.table, keys)
 
     def close(self, keeps_rows: bool) -> Steps[None]:

@@ -125,12 +125,14 @@ class Program:
         except _REFUSALS as error:
             if self._wishes.is_isolated:
                 raise
-            self.is_refused, self._header = True, {}
+            self.is_refused = True
+            self._header = {}
             log.warning("the code of this program cannot be sent, so pools run their own files: %s", error)
             return self._header
         reference = self.kept.place._replace(digest=digest, version=bundle.version if has_sources else "")
         self._header = self.listing({BUNDLE: str(reference)}, [digest, *self.initial_values])
-        self._stored, self._digest = (bundle, has_sources), digest
+        self._stored = (bundle, has_sources)
+        self._digest = digest
         return self._header
 
     def store_again(self) -> Steps[None]:
@@ -197,7 +199,8 @@ class Program:
 
     def _add_script(self, task: str) -> str:
         """Add the `__main__` script to the bundle as a module, and return the name of that module."""
-        main, spec = script(), sys.modules["__main__"].__spec__
+        main = script()
+        spec = sys.modules["__main__"].__spec__
         if main is None:
             raise InvalidArgument(
                 f"task {task!r} has bundle=True, but is not defined in a file",
@@ -208,11 +211,13 @@ class Program:
         return name
 
     def _quick_look(self) -> object:
-        variables, stamps = [*map(os.environ.get, self._wishes.env)], [*map(stamp_of, self._files)]
+        variables = [*map(os.environ.get, self._wishes.env)]
+        stamps = [*map(stamp_of, self._files)]
         return len(sys.modules), autoreload.times_of(self._modules), variables, stamps, self.initializer
 
     def _collect(self, names: Collection[str]) -> Bundle:
-        wishes, before = self._wishes, self._bundle
+        wishes = self._wishes
+        before = self._bundle
         self._modules = loaded_modules()
         self._specs = [*map(_SPEC, self._modules.values())]
         loaded = sources_of(self._modules) | self._extra
@@ -220,7 +225,8 @@ class Program:
             self._names.update(names)
             self._loaded, self._sources = loaded, reachable(loaded, self._names, self._sources)
         self._files = matching_files(wishes.files, self.directory)
-        seen, self._seen = self._seen, self._quick_look()
+        seen = self._seen
+        self._seen = self._quick_look()
         if before is None:
             bundle = self._first_bundle()
         elif self._sources != before.modules:

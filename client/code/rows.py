@@ -25,7 +25,8 @@ KEPT_S: Final = KEPT_DAYS * 86_400
 
 def store(connection: BaseConnection, place: Reference, digest: str, data: Buffer, kept_s: float) -> Steps[list[str]]:
     """Store `data` as rows of the queue's code table, and return their keys. A missing table is created."""
-    size, keys = min(ROW_BYTES, connection.session.max_message * 3 // 4), []
+    size = min(ROW_BYTES, connection.session.max_message * 3 // 4)
+    keys = []
 
     for number, start in enumerate(range(0, len(data), size)):
         key = f"{place.prefix(digest)}{number:08d}"
@@ -79,7 +80,9 @@ def fetch(connection: BaseConnection, place: Reference, digest: str, write: Call
     """
     from ..tables.rows import Scan
 
-    scan, found, size = Scan(connection, place.table, place.prefix(digest), "", False, None), sha256(), 0
+    scan = Scan(connection, place.table, place.prefix(digest), "", False, None)
+    found = sha256()
+    size = 0
     with suppress(NotFound):
         while not scan.over:
             for row in (yield from scan.more()):

@@ -16,7 +16,8 @@ class Alarm:
 
     def __init__(self, connection: BaseConnection, action: Callable[[], None]) -> None:
         self.due_ms = NEVER_MS
-        self._connection, self._action = connection, action
+        self._connection = connection
+        self._action = action
 
     @property
     def is_set(self) -> bool:

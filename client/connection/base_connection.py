@@ -84,7 +84,8 @@ class BaseConnection(ABC):
         self._io_loop = IoLoop(self.session, credentials)
         self._io_loop.ssh_logins.may_ask = retry_for_ms >= ASKING_MS
         self._io_loop.logs_outages = retry_for_ms == FOREVER_MS
-        self.timers, self.on_session_lost = self._io_loop.timers, self._io_loop.on_session_lost
+        self.timers = self._io_loop.timers
+        self.on_session_lost = self._io_loop.on_session_lost
         _connections.add(self)
 
     now_ms = staticmethod(clock.now_ms)
@@ -189,7 +190,8 @@ class BaseConnection(ABC):
     def saw(self, entry: int) -> None:
         """Record that the client has read or written tables as of this log index."""
         with self.lock:
-            self._seen, self._seen_terms = max(self.seen, entry), self.session.terms.count
+            self._seen = max(self.seen, entry)
+            self._seen_terms = self.session.terms.count
 
     @property
     def seen(self) -> int:
@@ -230,7 +232,8 @@ class BaseConnection(ABC):
     def bye(self) -> Steps[None]:
         """End the session at the broker, if the client is connected."""
         if self.dead is None and self.stands and not self.session.read_only:
-            request, self._io_loop.is_closing = Request("bye", {}), True
+            request = Request("bye", {})
+            self._io_loop.is_closing = True
             # Revoking the client's own login key also ends the session.
             if self.credentials is not None and self.credentials.is_own:
                 request = Request("key_remove", {"public": raw(self.credentials.keys.public)})

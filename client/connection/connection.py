@@ -87,7 +87,8 @@ class Connection(BaseConnection):
             self._wake_io.set()
 
     def _ask(self, request: Request) -> None:
-        session, io_loop = self.session, self._io_loop
+        session = self.session
+        io_loop = self._io_loop
         is_first = not session.outstanding
         self._used_ms = now_ms = Real.monotonic_ns() // NS_PER_MS
         session.ask(request, now_ms)
@@ -376,7 +377,8 @@ class Connection(BaseConnection):
         Return how many milliseconds to sleep afterwards, or None to sleep until the other thread stops doing the I/O.
         """
         now_ms = self.now_ms()
-        led, self._led = self._led, False
+        led = self._led
+        self._led = False
         rest_ms = min(self._used_ms + REST_MS, self._io_loop.tick_ms) - now_ms
         is_idle = self.session.state is READY and not (self.session.outstanding or self.timers)
         self._io_rests = is_idle and self._leader is None and rest_ms > 0

@@ -96,7 +96,8 @@ class IoLoop:
                     self._renew_epoch()
                 if session.finished:
                     changed = True
-                    finished, session.finished = session.finished, []
+                    finished = session.finished
+                    session.finished = []
                     for request in finished:
                         if request.then is not None:
                             request.then(request)
@@ -108,10 +109,12 @@ class IoLoop:
 
     def send(self, now_ms: int) -> None:
         """Send the session's pending messages without receiving anything."""
-        session, socket = self._session, self.socket
+        session = self._session
+        socket = self.socket
         if socket is None or session.link != self._link:
             return
-        sends, session.sends = session.sends, []
+        sends = session.sends
+        session.sends = []
         try:
             for frames in sends:
                 socket.send(frames)
@@ -146,7 +149,8 @@ class IoLoop:
         self.context_share.end()
 
     def _receive(self, socket: NodeSocket, now_ms: int) -> None:
-        session, link = self._session, self._link
+        session = self._session
+        link = self._link
         while session.link == link and (frames := socket.receive()) is not None:
             try:
                 session.receive(frames, now_ms)
@@ -170,7 +174,8 @@ class IoLoop:
         self.tick_ms = min(self.tick_ms, self._session.next_ms(now_ms), now_ms + POLL_MAX_MS)
 
     def _look_at_flow(self, socket: NodeSocket, now_ms: int) -> None:
-        counts, flow = socket.count_bytes(), self._flow
+        counts = socket.count_bytes()
+        flow = self._flow
         self._session._transfers.has_counters = counts is not None
         flow.look(counts or ByteCounts(), now_ms)
         if flow.is_arriving or flow.is_leaving:

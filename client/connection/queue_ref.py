@@ -41,7 +41,8 @@ class QueueRef:
     __slots__ = ("incarnation", "name")
 
     def __init__(self, name: str, incarnation: str | None = None) -> None:
-        self.name, self.incarnation = name, incarnation
+        self.name = name
+        self.incarnation = incarnation
 
     @classmethod
     def of_reply(cls, name: str, body: Mapping[str, Any]) -> QueueRef:
@@ -75,7 +76,8 @@ class QueueRef:
                 for each in (step,) if isinstance(step, Request) else step.requests if type(step) is AllOf else ():
                     args = each.args
                     if (args.get("queue") or args.get("topic")) == self.name and INCARNATIONS not in args:
-                        tied, each.args = tied or each, {**args, **self.args}
+                        tied = tied or each
+                        each.args = {**args, **self.args}
                 try:
                     # In an outage, only the request itself knows how long the caller wants to wait.
                     if (

@@ -154,7 +154,8 @@ class NodeSocket:
 
         Call this once for each new socket, because its descriptor signals only after a call that found nothing.
         """
-        search, monitor = self._search, self._monitor
+        search = self._search
+        monitor = self._monitor
         if search is not None and not self._is_found and search.is_done:
             search.take()
             self._is_found = True

@@ -19,7 +19,9 @@ from ...common.text.ssh_addresses import SshAddress
 RELAY_MARK: Final = b"\npenstock relay 1\n"
 # the remote relay prints this last, to distinguish a clean close from a broken connection
 FAREWELL: Final = b"\npenstock relay ends\n"
-NO_DIRECTORY, NO_PROGRAM = 72, 69  # exit codes of the remote script
+# exit codes of the remote script
+NO_DIRECTORY = 72
+NO_PROGRAM = 69
 CANNOT_START: Final = (126, 127)  # exit codes of a shell or of the dynamic loader
 SSH_FAILED: Final = 255
 LOGIN_S: Final = 150  # the time for a person to answer ssh's prompts; most servers allow 120 s
@@ -146,7 +148,8 @@ def was_unreachable(settings: Settings, stderr: str) -> bool:
 def failure(address: SshAddress, code: int, stderr: str) -> tuple[str, PenstockError | None]:
     """Explain a failed login from ssh's exit code and stderr. Return the reason, and an error if it is permanent."""
     lines = [*dict.fromkeys(line.strip() for line in stderr.splitlines() if line.strip())]
-    host, last = address.host, "; ".join(lines[-2:]) or f"ssh ended with exit code {code}"
+    host = address.host
+    last = "; ".join(lines[-2:]) or f"ssh ended with exit code {code}"
     if code == SSH_FAILED:
         if "Could not resolve hostname" in stderr:
             return last, NotFound(last, "check the host name, your ssh configuration and this machine's network")

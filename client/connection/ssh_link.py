@@ -57,7 +57,9 @@ HANDSHAKE_S = 1.0  # the timeout of the local SOCKS handshake with libzmq
 RESTORE_S = 0.05  # the time that ssh gets to restore the terminal before it is killed
 FAREWELL_S = 0.2
 END_S = 10.0  # how long ssh may keep running after its output has ended
-PAUSE_FIRST_S, PAUSE_MAX_S = 0.25, 10.0  # back-off between failed logins, since servers ban rapid retries
+# back-off between failed logins, since servers ban rapid retries
+PAUSE_FIRST_S = 0.25
+PAUSE_MAX_S = 10.0
 REFUSED_PAUSE_S = 30.0  # the pause after a permanent failure, such as a refused key
 CHUNK_BYTES = 2**18
 GREETING_BYTES = 32  # the length of the start of a node's ZMTP greeting, up to and including its security mechanism
@@ -130,7 +132,8 @@ class SshLogins:
         elif endpoint in self._reached and isinstance(error, NotFound):
             error = None  # the endpoint worked before, so treat the failure as temporary
         self._failures[endpoint] = 0 if is_up else self._failures[endpoint] + 1
-        self._why, self.may_ask = why, self.may_ask and not is_up
+        self._why = why
+        self.may_ask = self.may_ask and not is_up
         if is_up or error is not None or endpoint not in self.first:
             self.first[endpoint] = error
 
@@ -157,9 +160,12 @@ class SshLink:
     def __init__(self, endpoint: str, logins: SshLogins, pause_s: float = 0.0) -> None:
         self.endpoint = endpoint
         self.found: Endpoint | None = None
-        self.why, self.proxy, self.greeting = "", "", b""
+        self.why = ""
+        self.proxy = ""
+        self.greeting = b""
         self.is_done = False
-        self._logins, self._pause_s = logins, pause_s
+        self._logins = logins
+        self._pause_s = pause_s
         self._address = read_ssh(endpoint)
         self._is_taken = False
         self._is_broken = False  # whether the output of ssh has ended

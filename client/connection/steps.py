@@ -124,7 +124,8 @@ def once_each(once: str | None, steps: Steps[T]) -> Steps[T]:
     """
     if once is None:
         return (yield from steps)
-    once, number = PARTS_ONCE.pack(once, "once"), 0
+    once = PARTS_ONCE.pack(once, "once")
+    number = 0
     try:
         step = next(steps)
         while True:

@@ -20,7 +20,9 @@ Part = str | tuple[str, str]  # A string, or a string and its style.
 GAP: Final = 2  # The number of spaces between columns.
 PROGRESS: Final = 13  # The width of a job's progress bar and percentage, in cells.
 TICKS: Final = "▁▂▃▄▅▆▇█"
-HEADER, SELECTED, DIM = "reverse", "bold reverse", "dim"
+HEADER = "reverse"
+SELECTED = "bold reverse"
+DIM = "dim"
 
 
 @dataclass(frozen=True)
@@ -116,7 +118,8 @@ def words(parts: Iterable[Part], width: int) -> Text:
     line = Text()
     for part in parts:
         text, style = (part, "") if isinstance(part, str) else part
-        text, gap = one_line(text), " " * (GAP if line.plain else 0)
+        text = one_line(text)
+        gap = " " * (GAP if line.plain else 0)
         if line.cell_len + len(gap) + cell_len(text) > width:
             break
         line.append(gap).append(text, style)

@@ -27,7 +27,9 @@ NAME_MAX: Final = 24
 # The seconds to wait before measuring the job rate, so that jobs which had already finished are counted first.
 SETTLE_S: Final = 2.0
 SURE_S: Final = 5.0  # The remaining time is estimated only after the rate has been measured for this many seconds.
-FAILED, REUSED = "failed", "reused"  # Python programs show these in addition to the statuses of jobs.
+# Python programs show these in addition to the statuses of jobs.
+FAILED = "failed"
+REUSED = "reused"
 COLORS: Final[Mapping[str, str]] = {JobStatus.DONE: "green", JobStatus.DEAD: "red", FAILED: "red"}
 PLAIN_S: Final = 30.0  # The seconds between two lines of progress in a log file.
 PLAIN_WIDTH: Final = 120
@@ -40,7 +42,8 @@ class Waiting:
         self.ended: Counter[str] = Counter()
         self.running: Sequence[Running] = ()
         self._name = name if len(name) <= NAME_MAX else "jobs"
-        self.total, self._began_s = total, now_s
+        self.total = total
+        self._began_s = now_s
         # The time at which the rate measurement started, and the value of `done` at that time.
         self._start: tuple[float, float] | None = None
 
@@ -64,7 +67,8 @@ class Waiting:
             return None
         if self._start is None:
             self._start = now_s, self.done
-        took_s, gained = now_s - self._start[0], self.done - self._start[1]
+        took_s = now_s - self._start[0]
+        gained = self.done - self._start[1]
         if took_s < SURE_S or gained < min(SURE_JOBS, SURE_PART * self.total):
             return None
         running = [(0.0 if job.since_s is None else now_s - job.since_s, job.progress) for job in self.running]
@@ -105,7 +109,8 @@ def shown(client: Any, arrays: Sequence[Any], name: str) -> Iterator[Waiting]:
     from ..types.job_ids import parse_array_id, parse_id
     from .running import running_jobs
 
-    console, stopping = Console(stderr=True), threading.Event()
+    console = Console(stderr=True)
+    stopping = threading.Event()
     first: dict[str, int] = {}
     mine: dict[str, list[range]] = {}
     for queue, spans in [parse_array_id(array.id) for array in arrays if array]:
@@ -137,7 +142,8 @@ def shown(client: Any, arrays: Sequence[Any], name: str) -> Iterator[Waiting]:
 @contextmanager
 def shown_in_python(name: str, total: int) -> Iterator[Waiting]:
     """Show the progress that the caller records in the yielded object: in a notebook, a terminal or a log file."""
-    waiting, stopping = Waiting(name, total, time.time()), threading.Event()
+    waiting = Waiting(name, total, time.time())
+    stopping = threading.Event()
 
     def line() -> str:
         return next(waiting.lines(PLAIN_WIDTH, time.time())).plain.rstrip()

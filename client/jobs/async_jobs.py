@@ -55,7 +55,8 @@ class _FromThread:
     """Lets another thread use an asynchronous connection as if it were a blocking one."""
 
     def __init__(self, connection: Any, loop: asyncio.AbstractEventLoop) -> None:
-        self._connection, self._loop = connection, loop
+        self._connection = connection
+        self._loop = loop
 
     def run(self, steps: Any) -> Any:
         return asyncio.run_coroutine_threadsafe(self._connection.run(steps), self._loop).result()

@@ -41,7 +41,8 @@ def _call(
     connection: BaseConnection, spec: JobSpec, body: bytes, deadline: Deadline, keep: bool, pack: Pack
 ) -> Steps[Any]:
     yield from wait_for_lanes(connection, deadline)
-    queue, (_, header, properties) = spec.queue, spec.pack(body, is_checked=False)
+    queue = spec.queue
+    (_, header, properties) = spec.pack(body, is_checked=False)
     # The job must not start after the caller has given up, even if the connection is lost and `job_cancel` cannot be
     # sent. So the job gets a ttl as long as the timeout.
     bounded = deadline.timeout_s is not None and not keep and "ttl_ms" not in properties
@@ -54,7 +55,8 @@ def _call(
     asked = {"queue": queue, "wait_ms": wait_ms, **properties}
     abandon = None if keep else lambda answer: _abandon(connection, _job_args(queue, answer))
     request = yield Request("call", asked, payload, wait_ms=wait_ms, orphaned=abandon)
-    offset, terms = int(request.body["offset"]), connection.session.terms
+    offset = int(request.body["offset"])
+    terms = connection.session.terms
     count = terms.count
     job_args = _job_args(queue, request)
     abandon = None if keep else lambda _: _abandon(connection, job_args)
@@ -76,7 +78,8 @@ def _call(
         if count != terms.count:
             from .restores import find_lost, make_error  # imported here because few programs need it
 
-            term, count = terms.find_next(count), terms.count
+            term = terms.find_next(count)
+            count = terms.count
             if (yield from find_lost(queue, term, {offset: 0})):
                 raise make_error(queue, offset)
     outcome = JobOutcome.from_answer(queue, offset, request)

@@ -49,7 +49,8 @@ def command_job(
     """
     given = several(command, "command", 'strings, such as ["./simulate", "--x", "3"]')
     words = [os.fspath(word) if isinstance(word, os.PathLike) else word for word in given]
-    directory, environment = _on_the_pool(cwd) if os.name == "nt" else os.path.abspath(cwd or "."), dict(env or {})
+    directory = _on_the_pool(cwd) if os.name == "nt" else os.path.abspath(cwd or ".")
+    environment = dict(env or {})
     check_command(words, directory, environment)
     return {"command": words, "cwd": directory, "env": environment, "final": final}
 

@@ -43,7 +43,8 @@ class BaseCompleted(Generic[J]):
         return ended
 
     def _wait(self, deadline: Deadline) -> Steps[deque[J]]:
-        check, self._check = self._check, None
+        check = self._check
+        self._check = None
         if check is not None:
             yield from check
         while not self._ended and not self._completions.over:

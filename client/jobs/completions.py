@@ -78,7 +78,8 @@ class OutcomeStream:
         had large results of other jobs, the outcomes are first read without results. `may_filter` is false for a broker
         that cannot do that.
         """
-        before, was_choosy = self.cursor, self._is_choosy
+        before = self.cursor
+        was_choosy = self._is_choosy
         found = yield from self._read(wait_ms, {"bodies": False} if was_choosy else {})
         offsets = own()
         if not was_choosy:
@@ -94,7 +95,8 @@ class OutcomeStream:
         """Read the outcomes of some jobs again, with their results. They lie between the two log positions."""
         found: list[JobOutcome] = []
         for first in range(0, len(spans), RANGES_MAX):
-            jobs, after = spans[first : first + RANGES_MAX], cursor
+            jobs = spans[first : first + RANGES_MAX]
+            after = cursor
             count = len(found) + sum([count for _, count in jobs])
             while after < end and len(found) < count:
                 args = {"queue": self._queue, "after": after, "limit": OUTCOMES_MAX, "wait_ms": 0, "jobs": jobs}
@@ -185,7 +187,9 @@ class Completions(Generic[J]):
 
     def _begin(self, ref: QueueRef, waiting: dict[int, list[J]]) -> Steps[list[J]]:
         """Return the newly added jobs of a queue that finished too early to appear in the queue's outcome stream."""
-        queue, new, stream = ref.name, self._new[ref], self._streams.get(ref)
+        queue = ref.name
+        new = self._new[ref]
+        stream = self._streams.get(ref)
         if stream is None:
             # A job that another process submitted has no known log position, so start at the current end of the log.
             cursor = min(job.cursor for job in new) or (yield from present_cursor())
@@ -267,7 +271,8 @@ def drain(queue: str, timeout: Duration | None) -> Steps[list[JobOutcome]]:
 
 
 def _drain(queue: str, deadline: Deadline) -> Steps[list[JobOutcome]]:
-    stream, patience = OutcomeStream(queue), Patience()
+    stream = OutcomeStream(queue)
+    patience = Patience()
     found: dict[int, JobOutcome] = {}
     while True:
         # Count the unfinished jobs before reading outcomes. If the count is 0, all outcomes are already stored, and an

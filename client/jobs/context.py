@@ -34,7 +34,10 @@ class NewJob:
     def __init__(
         self, queue: str, task: str | None, headers: dict[str, Any], tenant: str | int | types.UUID | None
     ) -> None:
-        self.queue, self.task, self.headers, self.tenant = queue, task, headers, tenant
+        self.queue = queue
+        self.task = task
+        self.headers = headers
+        self.tenant = tenant
 
 
 hooks: Final[list[Callable[[NewJob], object]]] = []
@@ -80,7 +83,8 @@ def on_enqueue(function: F) -> F:
 
 def run_hooks(queue: str, task: str | None, options: Mapping[str, Any]) -> tuple[Mapping[str, Any], dict[str, Any]]:
     """Return the options of some jobs, and the headers to add. Raises InvalidArgument, or what a hook raises."""
-    given, tenant = one_header(options.get("headers"), None) or {}, options.get("tenant")
+    given = one_header(options.get("headers"), None) or {}
+    tenant = options.get("tenant")
     job = NewJob(queue, task, {**given}, tenant)
     for hook in hooks:
         call_hook(partial(hook, job))

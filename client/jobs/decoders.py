@@ -46,7 +46,10 @@ class Decoders:
     """
 
     def __init__(self, queue: str, own: Any = None, typed: bool = False) -> None:
-        self._queue, self._own, self._typed, self._has_warned = queue, own, typed, False
+        self._queue = queue
+        self._own = own
+        self._typed = typed
+        self._has_warned = False
         self._by_name = decoders.get(queue, dict)()
         self._names: dict[int, str] = {}  # the names of the jobs' tasks, by offset
         self._is_converted: dict[str, bool] = {}  # whether the first job of each unknown task had converted arguments

@@ -86,9 +86,11 @@ def _kinds(values: list[Any]) -> set[Any]:
 
 def to_pandas(rows: Iterable[Mapping[str, Any]]) -> Any:
     """Return a data frame in which each column has the narrowest dtype that keeps its values."""
-    pandas, series = library("pandas", "pandas"), {}
+    pandas = library("pandas", "pandas")
+    series = {}
     for name, values in _columns(rows).items():
-        kinds, has_gaps = _kinds(values), any(value is None for value in values)
+        kinds = _kinds(values)
+        has_gaps = any(value is None for value in values)
         dtype: Any = object if len(kinds) > 1 or any(issubclass(kind, Enum) for kind in kinds) else None
         if any(hasattr(kind, "shape") and hasattr(kind, "__len__") for kind in kinds):
             dtype = object
@@ -117,7 +119,9 @@ def _is_kept(value: Any, stored: Any, warnings: set[str] | None) -> bool:
 
 def to_arrow(rows: Iterable[Mapping[str, Any]], warnings: set[str] | None = None) -> tuple[Any, list[str]]:
     """Return an Arrow table, and the names of the columns that hold JSON because no type of Parquet fits them."""
-    arrow, arrays, as_json = library("pyarrow", "parquet"), {}, []
+    arrow = library("pyarrow", "parquet")
+    arrays = {}
+    as_json = []
     for name, values in _columns(rows).items():
         listed = [list_of(value, warnings) for value in values]
         try:

@@ -57,7 +57,8 @@ def function_job(
             data += appendix + len(appendix).to_bytes(4, "big") + _APPENDIX_END
         return PICKLED, {"call": data, "final": final} | ({"pickled_results": True} if pickled_results else {})
     if isinstance(function, partial):  # Python flattens nested partials, so one level is enough
-        args, kwargs = (*function.args, *args), {**function.keywords, **kwargs}
+        args = (*function.args, *args)
+        kwargs = {**function.keywords, **kwargs}
         function = function.func
     return FUNCTION, {"function": name_of(function), "args": list(args), "kwargs": dict(kwargs), "final": final}
 
@@ -66,7 +67,8 @@ def name_of(function: Callable[..., Any]) -> str:
     """Return the "module:name" by which a pool can import this function. Raises InvalidArgument if it has none."""
     if not callable(function):
         raise InvalidArgument(f"{function!r} is no function", "give a function, followed by its arguments")
-    module, path = getattr(function, "__module__", None), getattr(function, "__qualname__", None)
+    module = getattr(function, "__module__", None)
+    path = getattr(function, "__qualname__", None)
     if not isinstance(module, str) or not isinstance(path, str):
         raise InvalidArgument(f"{function!r} has no name by which a pool could find it", _HOW_ELSE)
     if module == "__main__":
@@ -94,7 +96,8 @@ def other_python(of_call: str | None, of_pools: Sequence[str]) -> InvalidArgumen
     `of_call` is the version that pickled the call, or None for this process's version. `of_pools` lists the pools'
     versions.
     """
-    ours, theirs = _python_name(of_call or PYTHON), " and ".join(map(_python_name, of_pools))
+    ours = _python_name(of_call or PYTHON)
+    theirs = " and ".join(map(_python_name, of_pools))
     return InvalidArgument(
         f"the call was pickled by {ours}, and its pool runs {theirs}",
         f"start a pool with {ours}, or move the function into a module, whose source runs on any version",
@@ -107,7 +110,8 @@ def _python_name(tag: str) -> str:
 
 
 def unpicklable(error: Exception) -> InvalidArgument:
-    text, hint = f"{type(error).__name__}: {error}", ""
+    text = f"{type(error).__name__}: {error}"
+    hint = ""
     if "through inheritance" in text:  # A lock, value or queue of multiprocessing says this.
         text = text.partition("; move ")[0]  # A lock in a module would not be shared.
         hint = 'write manager = multiprocessing.Manager(), and pass manager.Lock(), .Value("i", 0) or .Queue()'

@@ -179,7 +179,8 @@ def what_is_wrong(queue: str, offset: int) -> Steps[str]:
         if (found := (yield from _find_unfinished(parents))) is None:
             break
         queue, offset = found
-        start, reasons = f"waits for job {queue}/{offset}, which ", (yield from explain(queue, offset))
+        start = f"waits for job {queue}/{offset}, which "
+        reasons = yield from explain(queue, offset)
     codes = {reason.code for reason in reasons}
     if codes <= FOR_A_RANK or codes == {JobStatus.LEASED}:  # A pool holds a wide job while it gathers the ranks.
         job = yield from describe_job(queue, offset)

@@ -159,7 +159,8 @@ def with_references(value: Any, is_pickled: bool = False) -> tuple[Any, Inputs]:
 
     Raises InvalidArgument. `is_pickled` says whether the call may unpickle the results of its parents.
     """
-    handles, uses = dict[int, Handle](), Counter[int]()
+    handles = dict[int, Handle]()
+    uses = Counter[int]()
 
     def note(handle: Handle) -> Handle:
         uses[id(handle)] += 1
@@ -181,11 +182,14 @@ def with_references(value: Any, is_pickled: bool = False) -> tuple[Any, Inputs]:
     queues: dict[str, list[int]] = {}
     for queue, offset in singles:
         queues.setdefault(queue, []).append(offset)
-    parents, place, references = [(name, spans_of(some)) for name, some in queues.items()], -len(singles), {}
+    parents = [(name, spans_of(some)) for name, some in queues.items()]
+    place = -len(singles)
+    references = {}
     for key, source in sources.items():
         count = sum(count for _, count in source.spans) if source.is_array else None
         if count is not None:
-            place, parents = place - count, [(source.queue, [*source.spans]), *parents]
+            place = place - count
+            parents = [(source.queue, [*source.spans]), *parents]
         start = place if count is not None else places[source.queue, source.spans[0][0]]
         references[key] = ParentValue.of(array_id(source.queue, source.spans), start, count, source.is_pickled)
     if (ranges := sum(len(spans) for _, spans in parents)) > PARENTS_MAX:
@@ -202,7 +206,8 @@ def with_references(value: Any, is_pickled: bool = False) -> tuple[Any, Inputs]:
             return None
         if any(one.spans[0][0] + 1 != other.spans[0][0] for one, other in pairwise(some)):
             return None
-        queue, first = some[0].queue, some[0].spans[0][0]
+        queue = some[0].queue
+        first = some[0].spans[0][0]
         jobs = array_id(queue, [(first, len(some))])
         return ParentValue.of(jobs, places[queue, first], len(some), some[0].is_pickled)
 

@@ -65,7 +65,9 @@ class BaseJob(Handle):
         self.queue = self._ref.name
         self.offset = offset
         self.cursor = cursor  # the log position from which `as_completed` reads outcomes; 0 if unknown
-        self._terms, self._index = connection.session.terms.count, cursor and cursor + 1  # See `restores.py`.
+        # See `restores.py`.
+        self._terms = connection.session.terms.count
+        self._index = cursor and cursor + 1
         self.info: JobInfo | None = None
         self.has_ended = False  # set once the job's array knows that the job has finished
         self._outcome: JobOutcome | None = None
@@ -143,7 +145,8 @@ class BaseJob(Handle):
                 repair = yield from plan_repair(self.queue, [self.offset])
                 ((offset, _),) = yield from repair.run({"fresh": bool(fresh)})
         retried = type(self)(self._connection, self._ref, offset, self.cursor)
-        retried._unpack, retried._index = self._unpack, 0
+        retried._unpack = self._unpack
+        retried._index = 0
         return retried
 
     def _saved(self, name: str) -> Steps[Any]:
@@ -162,7 +165,9 @@ class BaseJob(Handle):
         deadline = Deadline(timeout)
         if self._outcome is not None:
             return (yield from self._ended(deadline))
-        connection, ahead, began_s = self._connection, read_ahead_of(self._connection), monotonic()
+        connection = self._connection
+        ahead = read_ahead_of(self._connection)
+        began_s = monotonic()
         if self._terms != connection.session.terms.count and connection.stands:
             yield from self._check_kept()
         if (outcome := ahead.take(connection, self._ref, self.offset)) is not None:

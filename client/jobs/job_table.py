@@ -47,7 +47,10 @@ class JobTable:
         self, connection: BaseConnection, queue: str, spans: list[Span], is_repeated: bool, decoders: Decoders | None
     ) -> None:
         self._connection = connection
-        self._queue, self._spans, self._is_repeated, self._decoders = queue, spans, is_repeated, decoders
+        self._queue = queue
+        self._spans = spans
+        self._is_repeated = is_repeated
+        self._decoders = decoders
         self._parts = (
             (start, min(ITEMS_MAX, first + count - start))
             for first, count in spans
@@ -113,7 +116,8 @@ class JobTable:
             if outcome is None or not outcome._has_result or offset not in known:
                 status = rows[-1]["status"]
                 if status == JobStatus.DONE:
-                    status, rows[-1]["error"] = "not read", "it was acked, or it changed while the table was read"
+                    status = "not read"
+                    rows[-1]["error"] = "it was acked, or it changed while the table was read"
                 elif status == JobStatus.EXPIRED and not rows[-1].get("error"):
                     rows[-1]["error"] = f"no result is kept: {NOT_KEPT}"
                 self._missing[status] += 1
@@ -123,7 +127,8 @@ class JobTable:
 def _row(id: str, job: JobRow | None, outcome: JobOutcome | None) -> dict[str, Any]:
     if job is None:  # the broker has forgotten the job, or a consumer acked it
         return {"id": id, "status": JobStatus.EXPIRED if outcome is None else outcome.status}
-    took_s, run = job._times()[1], job.run
+    took_s = job._times()[1]
+    run = job.run
     return {
         "id": id, "status": job.status, "error": None if job.status == JobStatus.DONE else job.reason,
         "seconds": None if took_s is None else round(took_s, 3), "host": run.host if run else host_of(job.owner),
@@ -140,7 +145,8 @@ def _is_described_pickle(job: JobRow) -> bool:
 def _columns_of_call(job: JobRow, of_result: dict[str, Any]) -> dict[str, Any]:
     if not job.call:
         return of_result
-    function, parameters = job.call.partition("(")[0], job.parameters or {}
+    function = job.call.partition("(")[0]
+    parameters = job.parameters or {}
     columns: dict[str, Any] = {"job.function": function}
     for name, value in parameters.items():
         column = f"call.{name}" if name in _TAKEN or name.startswith(("job.", "result.")) else name

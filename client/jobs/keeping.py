@@ -27,7 +27,8 @@ def keeps_arrays(connection: BaseConnection) -> bool:
 
 def keep_together(connection: BaseConnection, queue: str, spans: Iterable[Span]) -> Steps[None]:
     """Declare stored jobs as one array. A failure is only logged, or the caller might submit the jobs again."""
-    jobs, args = distinct(spans), dict[str, object](queue=queue)
+    jobs = distinct(spans)
+    args = dict[str, object](queue=queue)
     if connection.session.revision < PROTOCOLS[RESULTS_PROTOCOL].revision or sum(count for _, count in jobs) < 2:
         return
     try:
@@ -40,7 +41,8 @@ def keep_together(connection: BaseConnection, queue: str, spans: Iterable[Span])
 
 def stop_after(queue: str, spans: Iterable[Span], max_dead: int) -> Steps[None]:
     """Ask the broker to cancel the rest of these stored jobs once `max_dead` of them are dead."""
-    jobs, args = distinct(spans), dict[str, object](queue=queue, max_dead=max_dead)
+    jobs = distinct(spans)
+    args = dict[str, object](queue=queue, max_dead=max_dead)
     for at in range(0, len(jobs), ARRAY_RANGES_MAX):
         args["array"] = (yield Request("job_keep", {**args, "jobs": jobs[at : at + ARRAY_RANGES_MAX]})).body["array"]
 

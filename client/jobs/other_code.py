@@ -53,10 +53,11 @@ def accept_reused(queue: str, offsets: Iterable[int | None]) -> None:
 
 def mark(queue: str, body: Mapping[str, Any], outcomes: Sequence[Any]) -> Steps[None]:
     """Mark each `JobOutcome` of a reply that other code has computed, so that reading it logs the warning."""
-    for offsets, code in (yield from find(queue, body)) if queue in _watched else ():
-        for outcome in outcomes:
-            if outcome.offset in offsets:
-                outcome._other_code = code
+    if queue in _watched:
+        for offsets, code in (yield from find(queue, body)):
+            for outcome in outcomes:
+                if outcome.offset in offsets:
+                    outcome._other_code = code
 
 
 def find(queue: str, body: Mapping[str, Any]) -> Steps[list[tuple[set[int], tuple[str, dict[str, str]]]]]:

@@ -23,7 +23,8 @@ from .first_errors import FirstError, failed_parent, first_error, info_of
 NOT_KEPT = "it was purged or forgotten, or it ended longer ago than the result_ttl of its queue"
 PARK_MS = 20_000  # the longest that one request waits at the broker; after that the client repeats it
 # Looking up a member of an enumeration is too slow to do for every job.
-_DONE, _CANCELLED = JobStatus.DONE.value, JobStatus.CANCELLED.value
+_DONE = JobStatus.DONE.value
+_CANCELLED = JobStatus.CANCELLED.value
 EXPLAINED_MAX = 200
 
 Unpacker: TypeAlias = Callable[[bytes], Any]  # turns the bytes of a result into its value
@@ -163,4 +164,6 @@ def fetch_large(outcomes: Iterable[JobOutcome]) -> Steps[None]:
             try:
                 outcome.data = yield from whole(outcome.queue, outcome.offset, outcome.data)
             except NotFound:
-                outcome.status, outcome.data, outcome.reason = JobStatus.EXPIRED, None, None
+                outcome.status = JobStatus.EXPIRED
+                outcome.data = None
+                outcome.reason = None

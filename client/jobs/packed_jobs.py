@@ -48,7 +48,8 @@ class PackedJobs:
 
     def extend(self, bodies: Iterable[bytes]) -> None:
         """Append jobs that are serialized already."""
-        recent, size = self._recent, self._recent_bytes
+        recent = self._recent
+        size = self._recent_bytes
         try:
             for body in bodies:
                 if size > MEMORY_BYTES:
@@ -88,7 +89,8 @@ class PackedJobs:
             if self._file is None:  # With a buffer, a failed write could lose earlier data.
                 self._file = TemporaryFile(buffering=0)  # noqa: SIM115
                 weakref.finalize(self, self._file.close).atexit = False
-            start, rest = self._file.seek(0, 2), memoryview(data)
+            start = self._file.seek(0, 2)
+            rest = memoryview(data)
             while rest:
                 rest = rest[self._file.write(rest) :]
         except OSError as error:
@@ -144,7 +146,9 @@ def pack_rows(spec: JobSpec, rows: Iterable[Any], task: Any = None) -> tuple[Job
 
     If `task` is given, it checks and converts the arguments. Raises InvalidArgument.
     """
-    packed, headers, inputs = PackedJobs(), CallHeaders(), dict[int, Inputs]()
+    packed = PackedJobs()
+    headers = CallHeaders()
+    inputs = dict[int, Inputs]()
     names = ("arguments", "dictionaries") if task else ("many_args", "values")
 
     def pack_fully(row: Any) -> bytes:
@@ -163,7 +167,9 @@ def pack_rows(spec: JobSpec, rows: Iterable[Any], task: Any = None) -> tuple[Job
             raise InvalidArgument(f"job {len(packed)}: {error.message}", error.hint) from error
 
     def bodies() -> Iterator[bytes]:
-        pack, uses_mpi, check = values.small_packer(), spec.uses_mpi, None
+        pack = values.small_packer()
+        uses_mpi = spec.uses_mpi
+        check = None
         for row in iterable(rows, names[0], f"{names[1]}, one for each job"):
             body = None
             zone_count = lost_zones.count  # The generator may have packed other values.
@@ -205,7 +211,8 @@ def pack_task_calls(spec: JobSpec, iterables: Sequence[Iterable[Any]]) -> tuple[
         spec.warn_of_zones(zone_count)
         return spec, bodies
 
-    task, uses_mpi = spec.source, "ranks" in spec.features
+    task = spec.source
+    uses_mpi = "ranks" in spec.features
     headers = CallHeaders()
 
     def pack_call(number: int, args: Sequence[Any], has_inputs: bool) -> bytes:

@@ -26,7 +26,9 @@ class ParameterGaps:
     @property
     def notes(self) -> list[str]:
         """A note for each kind of gap that the rows have so far."""
-        notes, rows, holes = [], 0, set[str]()
+        notes = []
+        rows = 0
+        holes = set[str]()
         for counts in self._rows.values():
             every = set[str]().union(*counts)
             rows += sum(count for names, count in counts.items() if names != every)

@@ -22,7 +22,9 @@ from ..session.request import Request
 from . import other_code
 from .outcomes import JobOutcome
 
-JOBS_MIN, JOBS_MAX = 8, 1_024  # The first request asks for few jobs, and each further one for twice as many.
+# The first request asks for few jobs, and each further one for twice as many.
+JOBS_MIN = 8
+JOBS_MAX = 1_024
 BYTES_MAX: Final = 256 << 10
 SMALL_BYTES: Final = 4 << 10  # Reading ahead saves little for larger results.
 NO_KEY: Final = "", 0, None
@@ -49,7 +51,8 @@ class ReadAhead:
         if is_other or monotonic() > until_s or connection.dead is not None:
             self._fetched = NO_KEY, 0.0, {}
             return None
-        self._next, ref.incarnation = (ref.name, offset + 1), key[2] if offset in outcomes else ref.incarnation
+        self._next = (ref.name, offset + 1)
+        ref.incarnation = key[2] if offset in outcomes else ref.incarnation
         return outcomes.pop(offset, None)
 
     def note(self, connection: BaseConnection, outcome: JobOutcome, took_s: float) -> bool:
@@ -58,12 +61,15 @@ class ReadAhead:
         is_in_order = self._next == (outcome.queue, outcome.offset) and self._changes == changes
         is_cheap = took_s < PROMPT_S and len(outcome.data or b"") < SMALL_BYTES
         self._streak = self._streak + 1 if is_in_order and is_cheap else 0
-        self._next, self._changes = (outcome.queue, outcome.offset + 1), changes
+        self._next = (outcome.queue, outcome.offset + 1)
+        self._changes = changes
         return self._streak >= 2 and not self._fetched[2]
 
     def fetch(self, connection: BaseConnection, ref: QueueRef, first: int) -> Steps[None]:
         queue = ref.name
-        key, until_s, found = (queue, _changes(connection), ref.incarnation), monotonic() + FRESH_S, {}
+        key = (queue, _changes(connection), ref.incarnation)
+        until_s = monotonic() + FRESH_S
+        found = {}
         args = {"queue": queue, "after": 0, "limit": self._count, "bytes": BYTES_MAX, "jobs": [(first, self._count)]}
         # The user may lack the right, or an older broker the filter. Each job is then read on its own.
         with suppress(InvalidArgument, NotFound, PermissionDenied, ProtocolError):

@@ -58,7 +58,8 @@ class Repair:
     """The jobs to retry. `needs` has the ranges of parents of each job, and the failed jobs of each range."""
 
     def __init__(self, queue: str, offsets: Sequence[int], caller: Mapping[str, Any]) -> None:
-        self.last, self._queue = {(queue, offset): None for offset in offsets}, queue
+        self.last = {(queue, offset): None for offset in offsets}
+        self._queue = queue
         self.dead: set[Job] = set()
         self.needs: dict[Any, list[Any]] = {}
         self.chosen: set[Job] = set()
@@ -70,7 +71,8 @@ class Repair:
         """Retry the jobs, parents first, and return the new last jobs. Only those get the `args` of `job_rerun`."""
         for id, *_ in islice(self._missing.values(), 1):
             log.warning("the retry does not wait for job %s, which is no longer stored and may not have run", id)
-        order, new = TopologicalSorter(self.needs), dict[int, int]()
+        order = TopologicalSorter(self.needs)
+        new = dict[int, int]()
         order.prepare()
         while ready := order.get_ready():
             for name, some in _by_queue(it for it in ready if it in self.dead).items():
@@ -174,7 +176,9 @@ def _failed(parents: Range, chosen: Container[Job]) -> Steps[tuple[list[Job], li
     while some := offsets[-AT_ONCE:]:
         del offsets[-AT_ONCE:]
         for info in (yield Request("job_status", {"queue": queue, "offsets": some})).body["jobs"]:
-            status, reason, id = info["status"], info.get("reason"), f"{queue}/{info['offset']}"
+            status = info["status"]
+            reason = info.get("reason")
+            id = f"{queue}/{info['offset']}"
             if info.get("retried_as") and (retry := parse_id(info["retried_as"]))[0] == queue:
                 offsets.append(retry[1])
             elif (queue, info["offset"]) in chosen:

@@ -70,7 +70,9 @@ def rerun(queue: str, offsets: Sequence[int], args: Mapping[str, Any]) -> Steps[
             try:
                 body = yield from rerun_batch(asked)
             except (InvalidArgument, NotFound) as error:
-                refusal, skipped, first = refusal or error, skipped + 1, first + 1
+                refusal = refusal or error
+                skipped = skipped + 1
+                first = first + 1
                 continue
             is_adjacent = bool(new) and sum(new[-1]) == body["offset"]
             new.append((new[-1][0], new.pop()[1] + body["count"]) if is_adjacent else (body["offset"], body["count"]))

@@ -96,7 +96,8 @@ def check_handles(handles: Iterable[Any]) -> Steps[None]:
         if job._terms != (terms := job._connection.session.terms).count:
             groups.setdefault((terms, job._terms, job.queue, job._ref.incarnation), []).append(job)
     for (terms, before, queue, incarnation), jobs in groups.items():
-        count, term = terms.count, terms.find_next(before)
+        count = terms.count
+        term = terms.find_next(before)
         # An id that a person has typed means the job that answers the first request.
         found = (job for job in jobs if job._ref.incarnation is not None and not _was_unknown(job))
         indexes = {job.offset: job._index for job in found}

@@ -83,7 +83,8 @@ class ResultCells:
     @property
     def warning(self) -> str:
         """A warning if some rows have no cell at all, or none in a column that other rows fill. Else it is empty."""
-        rows, holes = 0, set[str]()
+        rows = 0
+        holes = set[str]()
         for (has_cells, columns), count in self._lacking.items():
             if not has_cells or columns & self._filled:
                 rows += count

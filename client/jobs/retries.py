@@ -39,7 +39,9 @@ log = logging.getLogger("penstock")
 
 def retry_jobs(queue: str, spans: Iterable[Span], fresh: bool = False, tells: bool = True) -> Steps[list[Span]]:
     """Retry the dead jobs in these ranges of offsets, and return the ranges of offsets of the new jobs."""
-    spans, plans, retried = [*spans], [], list[Retried]()
+    spans = [*spans]
+    plans = []
+    retried = list[Retried]()
     with suppress(ProtocolError):  # A broker before 0.9.0 has no plans.
         plans = yield from apply_to_spans("job_retry_plan", queue, spans)
     if not any(plan["runs"] or plan["forgotten"] is not None for plan in plans):  # These requests can share commits.
@@ -64,15 +66,18 @@ def _move_letters(queue: str, spans: Iterable[Span], fresh: bool) -> Steps[list[
 
 def retry_dead(queue: str, limit: int | None, fresh: bool = False, once: str | None = None) -> Steps[list[Span]]:
     """Retry the oldest dead jobs of a queue, and return the ranges of offsets of the new jobs."""
-    retried, number = list[Retried](), 0
-    left, key = None if limit is None else how_many(limit, "limit"), check_key(once)
+    retried = list[Retried]()
+    number = 0
+    left = None if limit is None else how_many(limit, "limit")
+    key = check_key(once)
     while left != 0:
         asked = RETRY_MAX if left is None else min(left, RETRY_MAX)
         some = yield from retry_part("job_retry_dead", {"queue": queue, "limit": asked}, fresh, key)
         retried += some
         if sum(count for _, count, _ in some) < asked:
             break
-        left, number = left and left - asked, number + 1
+        left = left and left - asked
+        number = number + 1
         key = once and f"{once}/{number}"
     return (yield from conclude(queue, retried))
 
@@ -110,7 +115,8 @@ def _follow_plan(
 ) -> Steps[list[Retried]]:
     """Retry the jobs of a plan in its order. If `may_skip`, ignore the jobs that another client has just retried."""
     same = {name: value for name, value in args.items() if name not in ("offset", "count", "limit")}
-    retried, reruns = list[Retried](), list[int]()
+    retried = list[Retried]()
+    reruns = list[int]()
     for first, count, is_stale in runs:
         if not is_stale:
             some = {"limit": count} if "limit" in args else {"offset": first, "count": count}
@@ -155,7 +161,8 @@ def _warn_of_failed_read(queue: str, error: PenstockError) -> None:
 
 def _warn_of_reruns(queue: str, offsets: list[int]) -> Steps[None]:
     """Warn if jobs with new parents are cancelled or have kept saved values, without which steps would run twice."""
-    cancelled, saved = dict[int, str](), list[int]()
+    cancelled = dict[int, str]()
+    saved = list[int]()
     for offset, info in (yield from _read_jobs(queue, offsets)).items():
         if info["status"] == JobStatus.CANCELLED:
             cancelled[offset] = info["reason"]

@@ -201,7 +201,8 @@ class JobSpec(NamedTuple):
 
     def header(self) -> Header:
         """Return the headers of the jobs. Raises InvalidArgument."""
-        options, task = self.options, self.task
+        options = self.options
+        task = self.task
         if self.task == "" and self.source is not None:
             raise InvalidArgument(
                 f"one function has made several tasks called {str(self)!r} for the queue {self.queue!r}",

@@ -43,7 +43,8 @@ def job_status_runs(queue: str, span: Span, times: bool) -> Steps[list[Neighbour
     With `times`, the groups also say how long their jobs ran.
     """
     found: list[Neighbours] = []
-    first, end = span[0], sum(span)
+    first = span[0]
+    end = sum(span)
     while first < end:
         args = {"queue": queue, "offset": first, "count": end - first, "times": times}
         body = (yield Request("job_courses", args)).body
@@ -65,7 +66,9 @@ def job_parts(queue: str, span: Span, size: int) -> Steps[list[Part]]:
         for at, count, counts in body["parts"]:
             if found and at % size:  # the previous reply ended in the middle of this part
                 last = found.pop()
-                at, count, counts = last.first, last.count + count, Counter(last.counts) + Counter(counts)
+                at = last.first
+                count = last.count + count
+                counts = Counter(last.counts) + Counter(counts)
             found.append(Part(at, count, dict(counts)))
         first = body["next"]
     return found
@@ -77,15 +80,16 @@ def mixed_code(queue: str, spans: Sequence[Span], is_table: bool) -> Steps[str]:
     `is_table` says that the user is getting a table of the results, which shows the versions.
     """
     codes: Counter[str] = Counter()
-    for first, count in spans if sum(count for _, count in spans) > 1 else ():
-        end = first + count
-        while first < end:
-            try:
-                body = (yield Request("job_codes", {"queue": queue, "offset": first, "count": end - first})).body
-            except ProtocolError:  # a broker older than 0.4.0 does not know `job_codes`
-                return ""
-            codes.update(dict(body["codes"]))
-            first = int(body["next"])
+    if sum(count for _, count in spans) > 1:
+        for first, count in spans:
+            end = first + count
+            while first < end:
+                try:
+                    body = (yield Request("job_codes", {"queue": queue, "offset": first, "count": end - first})).body
+                except ProtocolError:  # a broker older than 0.4.0 does not know `job_codes`
+                    return ""
+                codes.update(dict(body["codes"]))
+                first = int(body["next"])
     if len(codes) < 2:
         return ""
     shares = ", ".join(f"{count:,} by {code}" for code, count in codes.most_common(CODES_SHOWN))

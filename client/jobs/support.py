@@ -8,9 +8,16 @@ from typing import Final
 from ...common.errors import InvalidArgument
 from ...common.warnings import warn_once
 
-JOB, ARRAY, CALL, EXECUTOR, LOCAL = "submit", "submit_many", "call", "a Penstock executor", "Executor.local"
-TRANSACTION, SCHEDULE, OUTBOX = "a transaction", "a schedule", "the outbox of a Django transaction"
-_LATER, _FUTURES = (TRANSACTION, SCHEDULE, OUTBOX), (EXECUTOR, LOCAL)
+JOB = "submit"
+ARRAY = "submit_many"
+CALL = "call"
+EXECUTOR = "a Penstock executor"
+LOCAL = "Executor.local"
+TRANSACTION = "a transaction"
+SCHEDULE = "a schedule"
+OUTBOX = "the outbox of a Django transaction"
+_LATER = (TRANSACTION, SCHEDULE, OUTBOX)
+_FUTURES = (EXECUTOR, LOCAL)
 
 # Each row has some options, the destinations that warn and continue without them, the destinations that refuse them,
 # and a hint. All other combinations work. Calls that a release has accepted get a warning instead of a refusal.

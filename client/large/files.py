@@ -29,7 +29,8 @@ if TYPE_CHECKING:  # Worker processes must not import ZeroMQ before they need it
 
 UNCHECKED: Final = "00000000"  # The start of the name of a file without a checksum.
 # From these sizes on, a value is a file. A study has fewer files, because clusters limit their number.
-FILE_BYTES, STUDY_BYTES = 128 << 10, 1 << 20
+FILE_BYTES = 128 << 10
+STUDY_BYTES = 1 << 20
 BLOCK_BYTES: Final = 256 << 10  # A block of this size stays in the processor's cache.
 MAPPED_BYTES: Final = 1 << 20  # A smaller file is always read.
 READ_BYTES_MAX: Final = 32 << 20  # A larger file is always mapped, so that all processes share its memory.
@@ -37,7 +38,8 @@ MAPPINGS_MAX: Final = 64  # Each mapping takes a file descriptor.
 HUGE_BYTES: Final = 4 << 20
 SAMPLES: Final = 64
 # The broker refuses jobs when less than a tenth of the disk, or 1 GiB, is free. It needs some space itself.
-RESERVE_BYTES, BROKER_BYTES = 1 << 30, 64 << 20
+RESERVE_BYTES = 1 << 30
+BROKER_BYTES = 64 << 20
 
 _mappings: Final = weakref.WeakSet[mmap.mmap]()
 
@@ -97,7 +99,8 @@ class Files(NamedTuple):
 
     def has_contents(self, id: str, data: Buffer) -> bool:
         """Return whether the value's file exists and has exactly these bytes."""
-        block, view = bytearray(BLOCK_BYTES), memoryview(data)
+        block = bytearray(BLOCK_BYTES)
+        view = memoryview(data)
         try:
             with open(self.path_of(id), "rb", buffering=0) as file:
                 for at in range(0, len(view) + 1, BLOCK_BYTES):

@@ -51,15 +51,21 @@ def send(connection: BaseConnection, args: Mapping[str, Any], buffers: Sequence[
 
 def _parts(buffers: Sequence[Buffer], start: int, size: int) -> Iterator[tuple[int, Any]]:
     """Cut the buffers into parts of `size` bytes from the position `start` on, and yield each with its position."""
-    held, left, skipped = list[memoryview](), size, start
+    held = list[memoryview]()
+    left = size
+    skipped = start
     for buffer in buffers:
-        view, skipped = memoryview(buffer)[skipped:], max(0, skipped - len(buffer))
+        view = memoryview(buffer)[skipped:]
+        skipped = max(0, skipped - len(buffer))
         while view:
             held.append(view[:left])
-            view, left = view[left:], left - len(held[-1])
+            view = view[left:]
+            left = left - len(held[-1])
             if not left:
                 yield start, held[0] if len(held) == 1 else b"".join(held)
-                held, left, start = [], size, start + size
+                held = []
+                left = size
+                start = start + size
     if held:
         yield start, b"".join(held)
 

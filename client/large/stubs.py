@@ -37,22 +37,26 @@ def with_stubs(
     connection: BaseConnection, queue: str, bodies: list[bytes], steps: Callable[[list[bytes]], Steps[T]]
 ) -> Steps[T]:
     """Store the large arguments in these bodies, and then run `steps` with the bodies to send. Raises TooLarge."""
-    least, session = least_spread(connection), connection.session
+    least = least_spread(connection)
+    session = connection.session
     if not parts.has_values(connection) or session.files or (longest := max(map(len, bodies), default=0)) < least:
         return (yield from steps(bodies))
     if longest > session.max_body:
         raise too_large("a job", longest, session.max_body)
-    user, claimed, sent = (yield from parts.user_of(connection)), dict[str, None](), list[bytes]()
+    user = yield from parts.user_of(connection)
+    claimed = dict[str, None]()
+    sent = list[bytes]()
     try:
         for body in bodies:
             pieces: list[Piece] = []
-            for item, is_large in split_body(body, least) if len(body) >= least and not is_stub(body) else ():
-                ref = Ref(f"{user}/{sha256(item).hexdigest()[:32]}", len(item)) if is_large else None
-                if ref is not None and ref.id not in claimed:
-                    parts.count_claim(connection, ref.id)
-                    claimed[ref.id] = None
-                    yield from parts.send(connection, {"queue": queue, "id": ref.id, "size": ref.size}, [item])
-                pieces.append(ref or bytes(item))
+            if len(body) >= least and not is_stub(body):
+                for item, is_large in split_body(body, least):
+                    ref = Ref(f"{user}/{sha256(item).hexdigest()[:32]}", len(item)) if is_large else None
+                    if ref is not None and ref.id not in claimed:
+                        parts.count_claim(connection, ref.id)
+                        claimed[ref.id] = None
+                        yield from parts.send(connection, {"queue": queue, "id": ref.id, "size": ref.size}, [item])
+                    pieces.append(ref or bytes(item))
             sent.append(pack_stub(pieces) if pieces else body)
         return (yield from steps(sent))
     finally:
@@ -61,7 +65,8 @@ def with_stubs(
 
 def split_body(body: bytes, least: int) -> Iterator[tuple[memoryview, bool]]:
     """Cut a body into large items and the bytes between them. The latter have less than `least` bytes together."""
-    view, at = memoryview(body), 0
+    view = memoryview(body)
+    at = 0
     try:
         spans = _large_spans(view, 0, len(body), least, DEPTH)
     except (ValueError, msgpack.UnpackException):  # A body may be any bytes.
@@ -75,7 +80,8 @@ def split_body(body: bytes, least: int) -> Iterator[tuple[memoryview, bool]]:
 
 def _large_spans(view: memoryview, start: int, end: int, least: int, depth: int) -> list[tuple[int, int]]:
     """Return the positions of the large items inside the item [start, end), or of that item itself."""
-    lead, found = view[start], list[tuple[int, int]]()
+    lead = view[start]
+    found = list[tuple[int, int]]()
     is_map = 0x80 <= lead <= 0x8F or lead in b"\xde\xdf"
     if depth and (is_map or 0x90 <= lead <= 0x9F or lead in b"\xdc\xdd"):
         (file := io.BytesIO(view.obj)).seek(start)  # BytesIO shares the memory of a `bytes` object.

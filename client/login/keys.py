@@ -241,7 +241,8 @@ def present(known: contexts.Contexts, name: str) -> Address:
     If none of the stored nodes answers, the address is downloaded from the URL at which it is published. Raises
     NotFound.
     """
-    address, url = known.token(name).address, known.published.get(name)
+    address = known.token(name).address
+    url = known.published.get(name)
     if url is None or any(map(mechanism_of, address.nodes)):
         return address
     published = read_published(url)
@@ -272,7 +273,8 @@ def _login_of(user: str, endpoints: list[str], address: Address | None) -> Crede
     """Return this user's stored login for the broker, preferring the current context."""
     known = contexts.load()
     for name, token in sorted(known.tokens.items(), key=lambda item: item[0] != known.current):
-        nodes, realm = token.address.nodes, token.address.realm
+        nodes = token.address.nodes
+        realm = token.address.realm
         is_there = not endpoints or not nodes.keys().isdisjoint(endpoints)
         if token.user == user and is_there and (address is None or address.realm == realm):
             return _of_context(known, name)
@@ -285,7 +287,8 @@ def _login_of(user: str, endpoints: list[str], address: Address | None) -> Crede
 
 def _found(endpoints: list[str], address: Address | None) -> Credentials | None:
     """Return the credentials from the environment or from contexts.toml, or None if there are none."""
-    text, source = os.environ.get("PENSTOCK_TOKEN"), "the token in PENSTOCK_TOKEN"
+    text = os.environ.get("PENSTOCK_TOKEN")
+    source = "the token in PENSTOCK_TOKEN"
     if not text and (file := os.environ.get("PENSTOCK_TOKEN_FILE")):
         source = f"the token in {file}"
         try:
@@ -353,10 +356,12 @@ def _of_context(known: contexts.Contexts, name: str) -> Credentials:
 
 def remember(connection: BaseConnection) -> None:
     """After connecting, save newly learned nodes to contexts.toml, and schedule the renewal of a login."""
-    credentials, session = connection.credentials, connection.session
+    credentials = connection.credentials
+    session = connection.session
     if credentials is None:
         return
-    known, before = session.known_nodes, credentials.token.address
+    known = session.known_nodes
+    before = credentials.token.address
     if known.members_index > before.members_index and (before.members_index >= 0 or session.endpoint in known.listed):
         # The condition above keeps a one-time tunnel endpoint from being saved.
         with contextlib.suppress(OSError):  # If the file is read-only, the next connection learns the nodes again.

@@ -95,7 +95,8 @@ class Settlement:
         middle = self.count // 2
         first, second = (Settlement(self.op, self.lease, self.args, None) for _ in range(2))
         if self.bodies is not None:
-            first.bodies, second.bodies = self.bodies[:middle], self.bodies[middle:]
+            first.bodies = self.bodies[:middle]
+            second.bodies = self.bodies[middle:]
         for start, count in self.ranges:
             mine = min(count, middle - first.count)
             if mine > 0:
@@ -103,8 +104,9 @@ class Settlement:
             if count > mine:
                 second.add([(start + max(mine, 0), count - max(mine, 0))], None)
         runs = sorted(self.runs, key=lambda run: run[0])
-        for half in (first, second) if runs else ():
-            half.add_runs(runs, half.ranges)
+        if runs:
+            for half in (first, second):
+                half.add_runs(runs, half.ranges)
         first.parent = second.parent = self
         self.open_halves = 2
         self.bodies = None
@@ -119,7 +121,9 @@ class Settlement:
         """Record the broker's reply. A split settlement ends once both of its halves have ended."""
         self.error = self.error or error
         self.done = True
-        self.bodies, self.ranges, self.runs = None, [], []
+        self.bodies = None
+        self.ranges = []
+        self.runs = []
         if self.spans is not None:
             self.spans.end(self.error)
         parent = self.parent
@@ -184,7 +188,8 @@ class AckBatcher:
 
     def take(self) -> list[Settlement]:
         """Remove and return the collected acks and other settlements. The caller must send each as one request."""
-        gathered, self.gathered = self.gathered, []
+        gathered = self.gathered
+        self.gathered = []
         self._latest.clear()
         self._messages = 0
         self.requests_open += len(gathered)

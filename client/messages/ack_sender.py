@@ -97,7 +97,8 @@ class AckSender:
         self.completed = 0  # the number of results that the broker has confirmed
         self._on_lost = on_lost
         self.connection = connection
-        self._queue, self._group = queue, group
+        self._queue = queue
+        self._group = group
         self._lease_ms = lease_ms
         self._acks = AckBatcher()
         # the acks and other settlements that the broker has refused since the last flush
@@ -239,7 +240,8 @@ class AckSender:
 
         Errors that a receipt has already raised are left out.
         """
-        unseen, self.refused = [each for each in self.refused if not each.root.error_seen], {}
+        unseen = [each for each in self.refused if not each.root.error_seen]
+        self.refused = {}
         if not unseen or (first := unseen[0].error) is None:
             return None
         count = sum(settlement.count for settlement in unseen)
@@ -256,7 +258,8 @@ class AckSender:
         args: Mapping[str, Any],
         bodies: Sequence[bytes] | None,
     ) -> list[Settlement]:
-        add, lease = self._acks.add, delivery.lease
+        add = self._acks.add
+        lease = delivery.lease
         at_exit.unfinished.add(self)
         if bodies is None or sum(map(len, bodies)) < GATHER_BYTES:
             settlements = [add(op, lease, args, delivery.offsets(first, end), bodies, delivery.runs)]

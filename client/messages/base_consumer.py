@@ -98,7 +98,8 @@ class BaseConsumer(Generic[M, R], metaclass=HidingGuesses):
         with self._lock:
             tracker = self._connection.tracker = self._connection.tracker or self._make_tracker()
             tracker.consumers.add(self)
-            self._prefetcher.tracker, self._prefetcher.on_renewal = tracker, self._unsettled.review
+            self._prefetcher.tracker = tracker
+            self._prefetcher.on_renewal = self._unsettled.review
             self._ack_sender.on_refused = self._unsettled.note_refused
 
     def _unprotect(self) -> None:
@@ -163,7 +164,8 @@ class BaseConsumer(Generic[M, R], metaclass=HidingGuesses):
 
     def _source_args(self) -> dict[str, Any]:
         """Return the arguments of a pull request that select the queues, the tasks and the resource limits."""
-        sources, is_known = self._sources, self._connection.session.revision >= ROOM_REVISION
+        sources = self._sources
+        is_known = self._connection.session.revision >= ROOM_REVISION
         room = {} if self._room is None or not is_known else {"room": self._room}
         if len(sources) > 1:
             return {"queues": [[queue, self.group, tasks] for queue, tasks in sources.items()], **room}
@@ -263,8 +265,10 @@ class BaseConsumer(Generic[M, R], metaclass=HidingGuesses):
             raise timed_out(f"the replies for {self._name()}", timeout_s)
         with self._lock:
             prefetcher = self._prefetcher
-            lost, prefetcher.lost_error = prefetcher.lost_error, None
-            refusal, self._held.error = self._held.error, None
+            lost = prefetcher.lost_error
+            prefetcher.lost_error = None
+            refusal = self._held.error
+            self._held.error = None
             error = self._ack_sender.refusal() or lost or (None if self._closed else refusal)
         if error is not None:
             raise error
@@ -365,7 +369,8 @@ class BaseConsumer(Generic[M, R], metaclass=HidingGuesses):
         self._check()
         messages = several(messages, "messages", "messages")
         settlements: list[Settlement | Hold] = []
-        ack_sender, leases = self._ack_sender, self._prefetcher.open
+        ack_sender = self._ack_sender
+        leases = self._prefetcher.open
         with self._lock:
             at = 0
             for run in runs_of(messages):

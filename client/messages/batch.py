@@ -85,7 +85,8 @@ class Batch:
         self.shape = shape  # the send options that all messages of the batch share, or None
         self.times: list[int] = []  # each message's delay or due time, if the messages have one (`shape.clock`)
         self.size = 0
-        self.max_messages, self.max_bytes = max_messages, max_bytes
+        self.max_messages = max_messages
+        self.max_bytes = max_bytes
         self.full = False  # true if the batch must be sent before another message is added
         self.born_ms = born_ms
         self.sent = False
@@ -155,7 +156,8 @@ def join_batches(batches: Sequence[Batch]) -> Batch:
     """Return a new batch with the messages of batches that can share a request."""
     ids = [id for each in batches for id in each.ids]
     joined = Batch(Shape({**batches[0].properties(), **({"ids": ids} if ids else {})}))
-    joined.size, joined.is_one_send = sum(each.size for each in batches), True
+    joined.size = sum(each.size for each in batches)
+    joined.is_one_send = True
     for each in batches:
         joined.bodies += each.bodies
     if any(each.headers for each in batches):
@@ -239,9 +241,10 @@ class Share:
 
     def find_refusals(self, indexes: list[int] | None = None) -> Iterator[Refusal]:
         """Yield the final refusals among these messages, or among all messages of the share."""
-        for index in (self.indexes if indexes is None else indexes) if self.tracked.parts else ():
-            if (part := self.tracked.find_part(index)) is not None and part.error is not None:
-                yield Refusal(self, index, part.error, part.blames_input)
+        if self.tracked.parts:
+            for index in self.indexes if indexes is None else indexes:
+                if (part := self.tracked.find_part(index)) is not None and part.error is not None:
+                    yield Refusal(self, index, part.error, part.blames_input)
 
     @property
     def is_open(self) -> bool:
@@ -277,7 +280,9 @@ class TrackedBatch:
     """A batch in a lane. After a refusal, it may be sent in `parts`, which so far end at `cursor`."""
 
     def __init__(self, batch: Batch, owner: BatchOwner, lane: Carrier) -> None:
-        self.batch, self.owner, self.lane = batch, owner, lane
+        self.batch = batch
+        self.owner = owner
+        self.lane = lane
         batch.tracked = self
         self.shares: list[Share] = []
         self.listeners: list[Callable[[TrackedBatch], None]] = []  # Each is called once, with the next news.
@@ -335,6 +340,7 @@ class TrackedBatch:
         return part.error
 
     def announce(self) -> None:
-        listeners, self.listeners = self.listeners, []
+        listeners = self.listeners
+        self.listeners = []
         for listener in listeners:
             listener(self)

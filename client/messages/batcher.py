@@ -33,7 +33,8 @@ class Batcher:
         self.last_stored = 0  # the highest `Batch.number` of an answered batch whose messages may be stored
         self._sent_count = 0
         self._linger_ms = linger_ms
-        self._max, self._bytes = batch_max, batch_bytes
+        self._max = batch_max
+        self._bytes = batch_bytes
 
     def begin(self, shape: Shape | None = None, now_ms: int = 0) -> Batch:
         """Open a new batch."""
@@ -63,7 +64,8 @@ class Batcher:
         batch.sent = True
         self._sent_count += 1
         batch.number = self._sent_count
-        is_alone, self.in_flight[batch] = not self.in_flight, None
+        is_alone = not self.in_flight
+        self.in_flight[batch] = None
         self.in_flight_bytes += batch.size
         if not is_alone or self.in_flight_bytes >= IN_FLIGHT_BYTES:
             self._count()
@@ -90,6 +92,11 @@ class Batcher:
         may_be_stored = offset >= 0 or not isinstance(error, NEVER_STORED)
         if may_be_stored and batch.number > self.last_stored:
             self.last_stored = batch.number
-        batch.bodies, batch.headers, batch.shape, batch.times = [], None, None, []
-        batch.offset, batch.log_index = offset, log_index
-        batch.error, batch.done = error, True
+        batch.bodies = []
+        batch.headers = None
+        batch.shape = None
+        batch.times = []
+        batch.offset = offset
+        batch.log_index = log_index
+        batch.error = error
+        batch.done = True

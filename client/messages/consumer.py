@@ -295,9 +295,11 @@ class Consumer(SyncMethods, BaseConsumer[Message, AckReceipt], Closing):
         if not outputs:
             return self.complete_many([message], [result])
         self._check()
-        packed, outputs = values.pack(result), checked_outputs(outputs)
+        packed = values.pack(result)
+        outputs = checked_outputs(outputs)
         with self._lock:
-            delivery, index = message._delivery, message._index
+            delivery = message._delivery
+            index = message._index
             self._check_mine(delivery)
             if sent := self._find_outputs(delivery, index, index + 1):
                 receipt = self.RECEIPT(self, self._held.add((delivery, index, index + 1), sent, [packed], outputs))

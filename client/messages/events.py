@@ -51,7 +51,9 @@ class Event:
     def from_body(cls, body: Mapping[str, Any]) -> Event:
         """Build an instance from the broker's reply. For internal use."""
         more = dict(body)
-        type, at, cursor = more.pop("type"), more.pop("at_ms") / 1000, more.pop("cursor")
+        type = more.pop("type")
+        at = more.pop("at_ms") / 1000
+        cursor = more.pop("cursor")
         del more["index"]
         return cls(type, at, cursor, more.pop("queue", None), more.pop("first", 0), more.pop("count", 0), more)
 

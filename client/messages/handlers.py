@@ -57,14 +57,16 @@ class Handling:
                 f"to handle several messages at once, call run() in several threads or tasks; {FOR_ASYNCIO}",
             )
         self._failed.clear()
-        self.pause_s, self._was_put_off = 0.0, False
+        self.pause_s = 0.0
+        self._was_put_off = False
         self._settle("ack", message)
 
     def note_error(self, message: BaseMessage, error: BaseException) -> bool:
         """Settle a message whose handler has raised, and return whether the loop goes on."""
         with self._consumer._lock:
             self._consumer._held.decide(error)  # The program has not dealt with a refusal that ended its handler.
-        delay_ms, was_put_off = _find_delay_ms(error), self._was_put_off
+        delay_ms = _find_delay_ms(error)
+        was_put_off = self._was_put_off
         self._was_put_off = delay_ms is not None
         if isinstance(error, Exception) and may_be_fault_of_message(error, self._consumer._sources):
             share = RETRY_SHARE if message.id in self._failed else 1

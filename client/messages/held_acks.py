@@ -45,8 +45,10 @@ class Hold:
         self, delivery: Delivery, first: int, end: int, outputs: Outputs, results: Sequence[bytes] | None
     ) -> None:
         self.delivery = delivery
-        self.first, self.end = first, end
-        self.outputs, self.results = outputs, results
+        self.first = first
+        self.end = end
+        self.outputs = outputs
+        self.results = results
         self.atomic: Mapping[str, Sequence[bytes]] | None = None
         self.settlements: Sequence[Settlement] = ()
 
@@ -63,9 +65,12 @@ class HeldAcks:
     """
 
     def __init__(self, consumer: Receiver, prefetcher: Prefetcher, sender: AckSender) -> None:
-        self.consumer, self.prefetcher, self.sender = consumer, prefetcher, sender
+        self.consumer = consumer
+        self.prefetcher = prefetcher
+        self.sender = sender
         self.connection = sender.connection
-        self.count, self.limit = 0, HELD_MAX
+        self.count = 0
+        self.limit = HELD_MAX
         self.error: PenstockError | None = None
         self._holds: dict[Hold, None] = {}
         self._refused: list[Hold] = []
@@ -158,7 +163,9 @@ class HeldAcks:
 
     def _remove(self, run: list[Hold], settlements: Sequence[Settlement]) -> None:
         for hold in run:
-            hold.settlements, hold.results, hold.atomic = settlements, None, None
+            hold.settlements = settlements
+            hold.results = None
+            hold.atomic = None
             del self._holds[hold]
         delivery = run[0].delivery
         delivery.held -= len(run)
@@ -210,15 +217,17 @@ class HeldAcks:
 
     def decide(self, crash: BaseException | None) -> None:
         """Settle the messages that were put aside. An ack stands if the program saw the refusal and did not crash."""
-        refused, self._refused = self._refused, []
+        refused = self._refused
+        self._refused = []
 
         def is_blamed(refusal: Refusal) -> bool:
             # Closing a producer at the end of many inputs merely cuts their wait short.
             return refusal.blames_input or ((refusal.is_told or len(refused) == 1) and self._has_caused(refusal, crash))
 
         inputs = Counter[Refusal]()  # How many messages each refused output may belong to.
-        for hold in self._holds if refused else ():
-            inputs.update(filter(is_blamed, hold.outputs.find_refusals()))
+        if refused:
+            for hold in self._holds:
+                inputs.update(filter(is_blamed, hold.outputs.find_refusals()))
         returned = dict[str, list[Hold]]()
         for hold in refused:
             unseen = [each for each in hold.outputs.find_refusals() if crash is not None or not each.is_told]
@@ -226,7 +235,8 @@ class HeldAcks:
                 self.carry_out([hold])
                 continue
             cause = min(unseen, key=lambda each: (each not in inputs, inputs[each]))
-            delivery, self.error = hold.delivery, cause.error
+            delivery = hold.delivery
+            self.error = cause.error
             if cause not in inputs:
                 fate = RELEASED
                 if self.connection.stands and not delivery.lost_why:  # Otherwise the end of the lease returns them.
@@ -243,7 +253,8 @@ class HeldAcks:
         if not self.consumer.closed:
             self._end_suspected_leases()
         for reason, holds in returned.items():
-            delivery, others = holds[0].delivery, sum(hold.end - hold.first for hold in holds) - 1
+            delivery = holds[0].delivery
+            others = sum(hold.end - hold.first for hold in holds) - 1
             name = f"{delivery.queue}/{delivery.offset_of(holds[0].first)}"
             log.warning("message %s%s %s", name, f" (and {others} more)" if others else "", reason)
 

@@ -65,7 +65,9 @@ class Lane:
         self.is_repeating = False
         self.is_full = False  # Whether the latest refusal was for a lack of room in the queue.
         self._is_refused = False  # Whether a refusal, other than an expired session, came since the lane was idle.
-        self._connection, self._inputs, self._append = connection, inputs, append
+        self._connection = connection
+        self._inputs = inputs
+        self._append = append
         self._waiting: deque[TrackedBatch] = deque()
         self._added = self._flying = 0
         self._last_stored = 0  # The highest number of a batch that has stored messages.
@@ -74,7 +76,8 @@ class Lane:
         self._is_barred = False  # Whether nothing may follow the requests in flight.
         self._is_unlimited: bool | None = None  # None until the broker has been asked.
         self._alarm = Alarm(connection, self._advance)
-        self._size, self._may_grow = connection.session.max_batch, False
+        self._size = connection.session.max_batch
+        self._may_grow = False
         self._pause_ms = PAUSE_MIN_MS
         self._warn_ms = {WAITING: 0, CIRCULAR: 0}  # When each warning may be logged again.
         self._missing_ms: int | None = None  # Since when the refusals have been of a kind that needs an administrator.
@@ -132,7 +135,8 @@ class Lane:
             self._is_barred = self.is_repeating or not is_safe
             if self._is_barred and self._flying:
                 return
-            group, batch = [self._waiting.popleft()], head.batch
+            group = [self._waiting.popleft()]
+            batch = head.batch
             count = self._measure_part(head) if self.is_repeating and not head.is_atomic else head.left
             is_whole = count == len(batch.bodies)
             if self._is_barred and self._waiting and is_whole and (followers := self._take_followers(batch)):
@@ -153,10 +157,14 @@ class Lane:
 
     def _take_followers(self, first: Batch) -> list[TrackedBatch]:
         """Remove and return the waiting batches that can share the request of `first`."""
-        session, options, followers = self._connection.session, first.find_shared_options(), []
-        count, size = len(first.bodies), first.size
+        session = self._connection.session
+        options = first.find_shared_options()
+        followers = []
+        count = len(first.bodies)
+        size = first.size
         while options is not None and self._waiting and self._waiting[0].batch.find_shared_options() == options:
-            count, size = count + self._waiting[0].left, size + self._waiting[0].batch.size
+            count = count + self._waiting[0].left
+            size = size + self._waiting[0].batch.size
             if count > min(self._size, session.max_batch) or size > min(JOINED_BYTES, session.max_message // 2):
                 break
             followers.append(self._waiting.popleft())
@@ -175,13 +183,18 @@ class Lane:
             if not self._waiting:
                 self.is_repeating = self.is_full = self._is_refused = False
                 self._body_limit = NO_LIMIT
-                self._size, self._pause_ms, self._missing_ms = self._connection.session.max_batch, PAUSE_MIN_MS, None
+                self._size = self._connection.session.max_batch
+                self._pause_ms = PAUSE_MIN_MS
+                self._missing_ms = None
         self._advance()
 
     def _accept(self, group: list[TrackedBatch], count: int, request: Request) -> None:
         self._size = max(self._size, 2 * count if self._may_grow else count)
-        self._may_grow, self._pause_ms, self._missing_ms = True, PAUSE_MIN_MS, None
-        head, offset = group[0], request.body["offset"]
+        self._may_grow = True
+        self._pause_ms = PAUSE_MIN_MS
+        self._missing_ms = None
+        head = group[0]
+        offset = request.body["offset"]
         if head.number > self._last_stored:
             self._last_stored = head.number
         if count < len(head.batch.bodies):
@@ -211,10 +224,12 @@ class Lane:
     # -- refusals --------------------------------------------------------------------------------------------------
 
     def _refuse(self, group: list[TrackedBatch], count: int, error: PenstockError) -> None:
-        head, is_hopeless = group[0], never_fits(error)
+        head = group[0]
+        is_hopeless = never_fits(error)
         fullness = parse_fullness(error.message) if isinstance(error, errors.QueueFull) else None
         room = fullness.most - fullness.held if fullness is not None and fullness.unit == MESSAGES else None
-        size, self._may_grow = count // 2 if room is None else room, room is not None
+        size = count // 2 if room is None else room
+        self._may_grow = room is not None
         is_taken = isinstance(error, errors.AlreadyExists)
         self._is_refused |= not isinstance(error, errors.SessionExpired)
         if self._is_unlimited and not is_taken:
@@ -261,11 +276,13 @@ class Lane:
 
     def _take_sequels(self, group: list[TrackedBatch]) -> list[TrackedBatch]:
         """Remove and return the waiting batches that would leave a gap in the outputs of a released input."""
-        wanted, sequels = {each for tracked in group for each in tracked.sequels}, dict[TrackedBatch, None]()
-        for tracked in self._waiting if wanted else ():
-            if tracked in wanted and not self._may_be_owed(tracked):
-                sequels[tracked] = None
-                wanted.update(tracked.sequels)
+        wanted = {each for tracked in group for each in tracked.sequels}
+        sequels = dict[TrackedBatch, None]()
+        if wanted:
+            for tracked in self._waiting:
+                if tracked in wanted and not self._may_be_owed(tracked):
+                    sequels[tracked] = None
+                    wanted.update(tracked.sequels)
         if sequels:
             self._waiting = deque(each for each in self._waiting if each not in sequels)
         return [*sequels]
@@ -337,7 +354,8 @@ class Lane:
             self._missing_ms = now_ms
         # A blocked `send` would keep the program from stopping.
         is_over = isinstance(error, OUTAGES) or (self._backlog.is_heavy and self._inputs.is_stopping)
-        oldest, final = self._inputs.find_oldest(), dict[TrackedBatch, bool]()
+        oldest = self._inputs.find_oldest()
+        final = dict[TrackedBatch, bool]()
         for tracked in self._waiting:
             is_late = self._missing_ms is not None and now_ms - max(self._missing_ms, tracked.parked_ms) >= MISSING_MS
             if is_late or is_over or tracked.is_asked or not self._may_be_owed(tracked, oldest):

@@ -169,7 +169,8 @@ def runs_of(messages: Sequence[BaseMessage]) -> list[tuple[Delivery, int, int]]:
     Each run is (delivery, first index, end index). Messages that are in delivery order are compared in bulk, which
     takes 5 ns per message.
     """
-    position, total = 0, len(messages)
+    position = 0
+    total = len(messages)
     if total == 1:
         message = messages[0]
         return [(message._delivery, message._index, message._index + 1)]
@@ -177,7 +178,8 @@ def runs_of(messages: Sequence[BaseMessage]) -> list[tuple[Delivery, int, int]]:
     given = messages if type(messages) is list else list(messages)
     while position < total:
         message = given[position]
-        delivery, first = message._delivery, message._index
+        delivery = message._delivery
+        first = message._index
         length = max(1, min(len(delivery.messages) - first, total - position))
         # Looking at the last message first keeps many short runs from taking quadratic time.
         is_likely = _follows(given[position + length - 1], delivery, first + length - 1)

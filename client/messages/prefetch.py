@@ -126,7 +126,8 @@ class Prefetcher:
         else:
             yield from self._pull_until(ready, limit, deadline)
         if not self.buffered and self.error is not None:
-            error, self.error = self.error, None
+            error = self.error
+            self.error = None
             raise error
 
     def _wait_at_pace(self, pace: Pace, ready: Callable[[], bool], limit: int, deadline: Deadline) -> Steps[None]:
@@ -157,7 +158,8 @@ class Prefetcher:
         self._receivers += 1
         try:
             while not ready():
-                asked_ms, wait_ms = connection.now_ms(), deadline.wait_ms(PARK_MS)
+                asked_ms = connection.now_ms()
+                wait_ms = deadline.wait_ms(PARK_MS)
                 with connection.lock:
                     if not self._requested:
                         self._pull(limit, wait_ms)
@@ -191,7 +193,8 @@ class Prefetcher:
     def take(self, limit: int) -> list[Any]:
         """Remove and return up to `limit` messages from the buffer."""
         messages: list[BaseMessage] = []
-        buffer, total = self._buffer, limit if limit < self.buffered else self.buffered
+        buffer = self._buffer
+        total = limit if limit < self.buffered else self.buffered
         trail = None if self.tracker is None else self.tracker.note_receive()
         while limit and buffer:
             delivery = buffer[0]
@@ -293,7 +296,8 @@ class Prefetcher:
         asked_ms = self._connection.now_ms()
         args = {**self._sources(), "lease_ms": self._lease_ms, "messages": credit, "wait_ms": wait_ms}
         pull = Pull("pull", args, wait_ms=wait_ms, then=lambda request: self._pulled(request, credit, asked_ms))
-        pull.lease, pull.on_lease = None, self._expect_large
+        pull.lease = None
+        pull.on_lease = self._expect_large
         self._pulls.add(pull)
         self._connection.ask(pull)
 

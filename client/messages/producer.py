@@ -74,10 +74,12 @@ def _append(
     connection: BaseConnection, queue: str, batch: Batch, first: int, count: int, then: Callable[[Request], None]
 ) -> None:
     """Send `count` messages of a batch from the index `first` on."""
-    bodies, properties = batch.bodies, NO_ARGS if batch.shape is None else batch.properties()
+    bodies = batch.bodies
+    properties = NO_ARGS if batch.shape is None else batch.properties()
     headers = None if batch.headers is None else batch.all_headers()
     if batch.tracked is not None and count < len(bodies):
-        bodies, headers = bodies[first : first + count], headers and headers[first : first + count]
+        bodies = bodies[first : first + count]
+        headers = headers and headers[first : first + count]
         properties = args_of(properties, range(first, first + count))
     if batch.span is None:
         payload = wire.pack_payload(bodies, headers)
@@ -148,7 +150,8 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
     def _lane(self) -> Carrier:
         from .lane import Lane
 
-        connection, tracker = self.connection, find_tracker(self._connection)
+        connection = self.connection
+        tracker = find_tracker(self._connection)
         assert tracker is not None
         if (lane := tracker.lanes.get(self.queue)) is None:
             lane = tracker.lanes[self.queue] = Lane(
@@ -209,7 +212,9 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
 
         def send(bodies: list[bytes]) -> Steps[R]:
             batch = Batch(Shape(args) if args else None)
-            batch.bodies, batch.headers, batch.is_checked = bodies, headers, True
+            batch.bodies = bodies
+            batch.headers = headers
+            batch.is_checked = True
             receipt = self._send_batch(batch)
             yield from self._room()
             return receipt
@@ -232,7 +237,8 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
                 "id is given for several messages", "pass once= instead, or send each message with its own id"
             )
         args = pack_batch({name: value for name, value in options.items() if name != "id"}, 1, OF_SEND_ALL)
-        header, order = with_own(one_header(headers, key), args), InOrder(self, once, timeout)
+        header = with_own(one_header(headers, key), args)
+        order = InOrder(self, once, timeout)
         try:
             for part in parts(map(as_bytes, bodies), min(PART_MAX, self.max_batch)):
                 yield from order.send(part, None if header is None else [header] * len(part), args)
@@ -323,7 +329,8 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
         if once is not None:
             own["once"] = ONCE.pack(once, "once")
         batch = Batch(Shape({**shape.args, **own}, shape.clock))
-        batch.bodies, batch.times = [body], [properties.time_ms]
+        batch.bodies = [body]
+        batch.times = [properties.time_ms]
         batch.headers = None if header is None else [header]
         return self._send_batch(batch)
 
@@ -348,7 +355,8 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
 
     def _added(self, index: int) -> None:
         """Send the open batch if it is due, after a message was added to it at `index`. The lock must be held."""
-        batcher, batch = self._batcher, self._batcher.open
+        batcher = self._batcher
+        batch = self._batcher.open
         if self._expects_more and batch is not None and not batch.full:
             return
         if batch is not None and (batch.full or not (batcher.in_flight or self._linger_ms)):
@@ -481,7 +489,8 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
         else:  # Break the cycles of references, so that the memory is freed at once.
             batch.senders = []
             if (tracked := batch.tracked) is not None and not tracked.parts:
-                batch.tracked, tracked.shares = None, []
+                batch.tracked = None
+                tracked.shares = []
         if self._resender is not None:
             self._resender.advance()
         if self._batcher.open is not None:
@@ -566,7 +575,8 @@ class Producer(SyncMethods, BaseProducer[Receipt], Closing):
         if type(body) is not bytes:
             body = as_bytes(body)
         header = None if headers is None and key is None else one_header(headers, key)
-        properties, once = None, None
+        properties = None
+        once = None
         if options:
             once = options.pop("once", None)  # `once` is not a named parameter, because that would slow down every call
             properties = pack_properties(options)

@@ -84,8 +84,10 @@ class Refusals:
     def describe_new(self, queue: str) -> str:
         """Return a warning about the unseen refusals since the last call, or "" if there are none."""
         self.batches = [each for each in self.batches if not each.error_seen]
-        unseen, self._unlogged = [each for each in self._unlogged if not each.error_seen], []
-        count, self._more_unlogged = self._more_unlogged + sum(each.size for each in unseen), 0
+        unseen = [each for each in self._unlogged if not each.error_seen]
+        self._unlogged = []
+        count = self._more_unlogged + sum(each.size for each in unseen)
+        self._more_unlogged = 0
         if not unseen:
             return ""
         return "; ".join([f"{count} messages for {queue!r} were refused: {unseen[-1].error}", *_explain(unseen)])
@@ -96,15 +98,18 @@ class Refusals:
         That is the first error that the application has not seen. For `flush`, it may also be a refusal of the caller's
         own messages that another caller has been given.
         """
-        refused, self.batches = {each: each.error for each in self.batches if not each.error_seen}, []
+        refused = {each: each.error for each in self.batches if not each.error_seen}
+        self.batches = []
         own = SENDER.get().refused
         for batch, (source, error) in [*own.items()]:
             if source is self:
                 del own[batch]
                 if not is_closing:
                     refused.setdefault(batch, error)
-        count, self._more = self._more + sum(batch.size for batch in refused), 0
-        self._unlogged, self._more_unlogged = [], 0
+        count = self._more + sum(batch.size for batch in refused)
+        self._more = 0
+        self._unlogged = []
+        self._more_unlogged = 0
         for batch in refused:
             batch.error_seen = True
         if (first := next(iter(refused.values()), None)) is None:

@@ -91,7 +91,8 @@ class Replay:
         self._latest = Request("read", {"topic": self._topic.name, "messages": 1, **self._where, **self._topic.args})
         with suppress(Closed):  # `begin` raises this error again.
             if self._may_lag and not connection.stands:  # A local replay also works without a primary.
-                connection, self.start_consistency = connection.local(), "local"
+                connection = connection.local()
+                self.start_consistency = "local"
             connection.limit(self._latest)
             connection.tell(self._latest)
 
@@ -111,7 +112,8 @@ class Replay:
     def _more(self) -> Steps[list[Any]]:
         if self._may_lag:  # A node refuses an offset beyond the end of its copy.
             answer = yield Request("read", {"topic": self._topic.name, "messages": 1, "start": "latest"})
-            self._may_lag, self.over = False, answer.body["end"] <= self._where["at"]
+            self._may_lag = False
+            self.over = answer.body["end"] <= self._where["at"]
             return []
         left = PAGE
         if self._stop is not None and self._where["start"] == "offset":
@@ -125,7 +127,8 @@ class Replay:
         body = answer.body
         self._where = {"start": "offset", "at": body["next"]}
         if self._ends:
-            self._ends, self._stop = False, body["end"]
+            self._ends = False
+            self._stop = body["end"]
         if not body["ranges"]:
             self._left_ms -= wait_ms
             self.over = self._left_ms <= 0

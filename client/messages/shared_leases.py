@@ -80,7 +80,8 @@ def lease_messages(
     queue: str, limit: int, group: str, tasks: Iterable[str | None] | None, wait: Duration, lease: Duration
 ) -> Steps[list[LeasedMessage]]:
     """Lease messages that any process of the same user can settle. This implements `Client.lease_messages`."""
-    deadline, owner = Deadline(wait, "wait"), SimpleNamespace(MESSAGE=LeasedMessage, queue=queue, _keeps_stubs=False)
+    deadline = Deadline(wait, "wait")
+    owner = SimpleNamespace(MESSAGE=LeasedMessage, queue=queue, _keeps_stubs=False)
     args: dict[str, Any] = {"queue": queue, "group": group, "messages": limit, "shared": True}
     args["lease_ms"] = duration_ms(lease, "lease")
     args |= {} if tasks is None else {"tasks": several(tasks, "tasks", "names of tasks")}

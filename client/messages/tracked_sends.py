@@ -72,7 +72,9 @@ class Outputs:
     __slots__ = ("_passed", "caller", "origin", "shares", "since", "until")
 
     def __init__(self, shares: list[Share], since: int, until: int) -> None:
-        self.shares, self.since, self.until = shares, since, until
+        self.shares = shares
+        self.since = since
+        self.until = until
         self.caller: Caller | None = None
         self.origin: object = None
         self._passed: tuple[TrackedBatch, ...] = ()  # The unanswered batches that the ack does not wait for.
@@ -116,7 +118,8 @@ class SendTracker:
         self.has_sends = False
         self.consumers: WeakSet[Receiver] = WeakSet()
         self.lanes: WeakValueDictionary[str, Carrier] = WeakValueDictionary()
-        self._variable, self._identify = variable, identify
+        self._variable = variable
+        self._identify = identify
         self._has_tasks = variable is OF_TASK
         self._trails: WeakKeyDictionary[Actor, Trail] = WeakKeyDictionary()
         self._actor = Actor(0)  # The latest actor and its trail, which saves most lookups.
@@ -156,7 +159,8 @@ class SendTracker:
         return self._trail if actor is self._actor else self._switch(actor)
 
     def note_send(self, tracked: TrackedBatch, index: int, receipt: object) -> None:
-        trail, batch = self.find_trail(), tracked.batch
+        trail = self.find_trail()
+        batch = tracked.batch
         share = trail.shares.pop(batch, None) or self._add_share(trail, tracked)
         trail.shares[batch] = share
         self.clock += 1
@@ -168,7 +172,8 @@ class SendTracker:
 
     def find_outputs(self, since: int, receivers: tuple[Trail, ...]) -> Outputs | None:
         """Return what the caller's ack depends on, for messages that `receivers` got from the clock `since` on."""
-        own, found = self.find_trail(), []
+        own = self.find_trail()
+        found = []
         for trail in receivers if own in receivers else (own, *receivers):
             for share in reversed(trail.shares.values()):
                 if share.clocks[-1] < since:
@@ -205,7 +210,8 @@ class SendTracker:
         A receiver learns of the refusals of all its tasks, and a task only of its own. The error of `close` comes too
         late for the acks before it. But a later ack shows that the program carried on.
         """
-        trail, sender = self.find_trail(), SENDER.get().number
+        trail = self.find_trail()
+        sender = SENDER.get().number
         is_own_trail = self._actor.ident == self._identify()
         if not any(self._may_be_for_hand(batch, trail) for batch in batches):
             error._blames_input = False
@@ -237,7 +243,8 @@ class SendTracker:
     def _switch(self, actor: Actor) -> Trail:
         if actor not in self._trails:
             self._trails[actor] = Trail(actor)
-        self._actor, self._trail = actor, self._trails[actor]
+        self._actor = actor
+        self._trail = self._trails[actor]
         return self._trail
 
     def _add_share(self, trail: Trail, tracked: TrackedBatch) -> Share:
@@ -271,10 +278,12 @@ def _make_owed(share: Share) -> None:
     """Note that an ack depends on a batch. If a taken id has refused it unnoticed, send it again, to be split."""
     tracked = share.tracked
     tracked.is_owed = True
-    spare, tracked.spare = tracked.spare, None
+    spare = tracked.spare
+    tracked.spare = None
     if not tracked.batch.sent:
         tracked.owner._end_linger(tracked.batch)  # The next input may depend on this ack.
     elif spare is not None and not tracked.is_kept():
         share.tracked = again = TrackedBatch(spare, tracked.owner, tracked.lane)
-        again.shares, again.is_owed = [share], True
+        again.shares = [share]
+        again.is_owed = True
         tracked.owner._send(spare)

@@ -30,7 +30,8 @@ class TransactedMessages:
         """
         if not isinstance(message, BaseMessage):
             raise InvalidArgument(f"message is {shown(message)}", "give a message that a consumer has received")
-        delivery, index = message._delivery, message._index
+        delivery = message._delivery
+        index = message._index
         consumer: Any = delivery.consumer
         consumer._check()
         if consumer._connection is not self._connection:

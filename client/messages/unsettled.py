@@ -16,7 +16,8 @@ from .delivery import Delivery
 from .held_acks import UNWATCHED_MS, HeldAcks
 from .refusals import LOOK_MS, WARN_MS
 
-EXPIRY_CHECKS, EXPIRY_S = 20, 0.05
+EXPIRY_CHECKS = 20
+EXPIRY_S = 0.05
 
 Place = tuple[Delivery, int]
 
@@ -28,7 +29,9 @@ class UnsettledMessages:
 
     def __init__(self, held: HeldAcks, lease_ms: int) -> None:
         self.receipts: WeakValueDictionary[Place, object] = WeakValueDictionary()  # Of `complete` with outputs.
-        self._held, self._prefetcher, self._sender = held, held.prefetcher, held.sender
+        self._held = held
+        self._prefetcher = held.prefetcher
+        self._sender = held.sender
         self._connection = held.connection
         self._patience_ms = self._lease_ms = lease_ms
         self._refused: dict[Place, tuple[Settlement, int]] = {}  # The refused completions, and their times.
@@ -87,7 +90,9 @@ class UnsettledMessages:
 
         If several messages are under suspicion, end their leases, so that the broker looks for the culprit.
         """
-        connection, sender, sources = self._connection, self._sender, self._held.consumer.queues
+        connection = self._connection
+        sender = self._sender
+        sources = self._held.consumer.queues
         with connection.lock:
             places = self._find() if error is not None and may_be_fault_of_message(error, sources, of_any=True) else []
             if error is not None and len(places) == 1 and not self._held.suspects:
@@ -145,7 +150,8 @@ class UnsettledMessages:
             )
 
     def _warn_if_stalled(self, now_ms: int) -> None:
-        is_stalled, self._taken = self._taken == self._prefetcher._taken, self._prefetcher._taken
+        is_stalled = self._taken == self._prefetcher._taken
+        self._taken = self._prefetcher._taken
         if not (is_stalled and self._prefetcher.pulling and now_ms >= self._stall_warn_ms):
             return
         if self._held.count_kept():

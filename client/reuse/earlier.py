@@ -32,7 +32,10 @@ def find_earlier(stored: StoredResults, calls: Sequence[Wanted], reuse: Reuse) -
         return
     for call, old in zip(calls, olds, strict=True):
         if (old.offset is not None or old.has_saved) and stored.claims.setdefault(old.id, call.id) == call.id:
-            call.id, call.state, call.offset, call.has_saved = old.id, old.state, old.offset, old.has_saved
+            call.id = old.id
+            call.state = old.state
+            call.offset = old.offset
+            call.has_saved = old.has_saved
             warn_once(
                 "results or checkpoints from Penstock 0.4.0 are reused. It did not record the files, libraries, "
                 "environment variables and settings that they depend on, or the order of dictionaries. If any of these "

@@ -77,8 +77,11 @@ class Tally:
 
     def counts(self, has_ended: bool) -> str:
         states = self._states
-        reused, joined = states[Stored.DONE], states[Stored.UNFINISHED]
-        own, done, failed = states.total() - reused - joined, self.ended[JobStatus.DONE], self.ended[JobStatus.DEAD]
+        reused = states[Stored.DONE]
+        joined = states[Stored.UNFINISHED]
+        own = states.total() - reused - joined
+        done = self.ended[JobStatus.DONE]
+        failed = self.ended[JobStatus.DEAD]
         text = f"{reused:,} reused, {own:,} to run"
         if has_ended:
             rest = {"failed": failed, "not finished": own - done - failed}
@@ -90,7 +93,8 @@ class Tally:
         return text
 
     def reasons(self) -> list[str]:
-        states, found = self._states, []
+        states = self._states
+        found = []
         if inputs := [state.removeprefix(CHANGED) for state in states if state.startswith(CHANGED)]:
             found.append(f"{CHANGED}{', '.join(inputs[:NAMED_MAX])}{' and more' if len(inputs) > NAMED_MAX else ''}")
         if states[Stored.OTHER_CODE]:

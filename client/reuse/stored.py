@@ -74,7 +74,8 @@ class Wanted:
 
     def terms(self) -> Terms:
         _, headers, args = part_of(self.batch, [self.index])
-        header, due = (headers and headers[0]) or {}, args.get("due_ms", args.get("delay_ms", 0))
+        header = (headers and headers[0]) or {}
+        due = args.get("due_ms", args.get("delay_ms", 0))
         wait_ms = (due[0] if isinstance(due, list) else due) - ("due_ms" in args) * 1000 * time.time()
         limits = header.get(TIME_LIMIT, 0), args.get("ttl_ms", 0), args.get("max_failures", 0)
         return (*(header.get(NEEDS) or NOTHING), *limits), args.get("priority", 0), max(0, wait_ms)
@@ -91,7 +92,8 @@ def missing(calls: Sequence[Wanted]) -> list[int]:
     for call in calls:
         if call.offset is None and (first := firsts.setdefault(call.id, call)) is not call:
             if call.state != FORCED and call.may_join(first.terms()):
-                call.state, call.first = Stored.UNFINISHED, first
+                call.state = Stored.UNFINISHED
+                call.first = first
             else:
                 call.id = job_id(b"", os.urandom(16))
     return [index for index, call in enumerate(calls) if call.offset is None and call.first is None]
@@ -155,7 +157,10 @@ class StoredResults:
         for call, (changed, outputs) in zip(calls, check.verdicts(records), strict=True):
             call.has_record = True
             if changed:
-                call.outdated, call.offset, call.state, call.outputs = call.offset, None, CHANGED + changed, outputs
+                call.outdated = call.offset
+                call.offset = None
+                call.state = CHANGED + changed
+                call.outputs = outputs
 
     def check_setup(self, calls: Sequence[Wanted]) -> None:
         """Warn about results and checkpoints without a record, because a run with a `setup` always leaves one."""
@@ -169,12 +174,14 @@ class StoredResults:
         records = yield from self._saved_values(INPUTS, [offset for _, offset in found])
         marked = [offset for call, offset in found if call.state == Stored.OTHER_CODE]
         marks = yield from self._saved_values(OTHER_CODE, marked)
-        check, done = InputCheck(self.viewpoint, self._warn_once, {}), list[Wanted]()
+        check = InputCheck(self.viewpoint, self._warn_once, {})
+        done = list[Wanted]()
         for call, offset in found:
             call.has_record = offset in records
             call.has_all_ranks = self.viewpoint.is_mpi_batch and call.has_record and _has_all_ranks(records[offset])
             if marks.get(offset) is False:
-                call.state, call.offset = Stored.DONE, offset
+                call.state = Stored.DONE
+                call.offset = offset
             if offset in records and call.has_saved:
                 call.dropped = check.against_checkpoint(records[offset])
                 call.has_saved = not call.dropped
@@ -202,7 +209,8 @@ class StoredResults:
             some = calls[first : first + FOUND_MAX]
             asked = {"queue": self.queue, "ids": [call.id for call in some], "reuse_ms": reuse.age_ms}
             body = (yield Request("job_find", asked)).body
-            saved, terms = {*body.get("saved", ())}, {row[0]: row[1:] for row in body.get("terms", ())}
+            saved = {*body.get("saved", ())}
+            terms = {row[0]: row[1:] for row in body.get("terms", ())}
             found = [each for each in zip(some, body["offsets"], body["stored"], strict=True) if _is_news(*each[:2])]
             for call, offset, state in found:
                 call.state = UNFIT if offset in terms and not call.may_join(terms[offset]) else state
@@ -220,7 +228,9 @@ class StoredResults:
             yield from self.find(spares, reuse)
             for call, spare in zip(blocked, spares, strict=True):
                 if call.state == UNFIT or spare.offset is not None:
-                    call.id, call.offset, call.state = spare.id, spare.offset, spare.state or UNFIT
+                    call.id = spare.id
+                    call.offset = spare.offset
+                    call.state = spare.state or UNFIT
 
     def add(self, producer: BaseProducer[Any], batch: Batch, calls: Sequence[Wanted], reuse: Reuse) -> Steps[None]:
         """Submit the jobs of calls with distinct ids, and set the calls' offsets.

@@ -54,7 +54,8 @@ def identify(
     stored: StoredResults, spec: JobSpec, bodies: PackedJobs, tally: Tally
 ) -> Steps[tuple[JobSpec, list[tuple[str, str]], str]]:
     """Return the spec for jobs with these arguments, their `ids_of` and, after a warning, why they have no ids."""
-    name, options = str(spec), spec.options
+    name = str(spec)
+    options = spec.options
     assert spec.reuse is not None
     try:
         for option in _EXCLUDING:
@@ -84,7 +85,8 @@ def submit_reusing(
     count: Callable[[int], object], on_skip: OnSkip | None = None,
 ) -> Steps[tuple[QueueRef, list[Span], int]]:  # fmt: skip
     """Like `submit_many`, but return existing jobs for the calls that have one. `count` is told how many are done."""
-    tally, offsets = Tally(str(spec)), list[Any]()
+    tally = Tally(str(spec))
+    offsets = list[Any]()
     spec, ids, doubt = yield from identify(stored, spec, packed, tally)
     if doubt or spec.reuse is None:
         tally.add([doubt] * len(packed))
@@ -116,7 +118,9 @@ def submit_reusing(
 
 def _digest(fingerprint: Fingerprint, spec: JobSpec, body: bytes) -> Digests:
     """Return the digests of a call. It includes the number of positional arguments if a wrapper may depend on it."""
-    arguments, form, parameters = values.unpack(body), _conversion(spec, body), spec.source._parameters
+    arguments = values.unpack(body)
+    form = _conversion(spec, body)
+    parameters = spec.source._parameters
     if parameters is not None and parameters.sees_form:
         count = len(parameters.split(arguments, spec.headers.get(POSITIONAL))[0])
         form += (count,) if count else ()

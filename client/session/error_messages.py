@@ -22,11 +22,13 @@ def with_python_names(error: PenstockError, args: Mapping[str, Any]) -> Penstock
     """
     if type(error) is not InvalidArgument:
         return error
-    message, hint = error.message, error.hint
+    message = error.message
+    hint = error.hint
     for name in (*args, *(args.get("options") or ())):
         if name.endswith(OF_TIME):
             if re.search(rf"\b{name} is ", message):
-                message, hint = _durations(message), _durations(hint)
+                message = _durations(message)
+                hint = _durations(hint)
             message, hint = (re.sub(rf"\b{name}\b", name.removesuffix(OF_TIME), text) for text in (message, hint))
     return InvalidArgument(message, re.sub(r"\bnil\b", "None", hint))
 

@@ -22,7 +22,8 @@ class KnownNodes:
     """
 
     def __init__(self, endpoints: Sequence[str], address: Address | None, machine: str = "") -> None:
-        self._given, self._machine = {*endpoints}, machine
+        self._given = {*endpoints}
+        self._machine = machine
         self.keys = {} if address is None else {endpoint: address.nodes[endpoint] for endpoint in endpoints}
         self.members_index = 0 if address is None else address.members_index
         self.listed: dict[str, str] = {}

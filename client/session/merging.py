@@ -32,7 +32,8 @@ class Submission(PatientRequest):
         self.packed = packed = pack(body), pack(header)
         payload = b"\x92\x91%b%b" % packed if header is None else b"\x92\x91%b\x91%b" % packed
         # The broker applies a task's priority only to a batch of one task, and judges a batch by its average size.
-        task, size = None if header is None or "priority" in args else header.get(TASK), len(payload)
+        task = None if header is None or "priority" in args else header.get(TASK)
+        size = len(payload)
         self.sort = task, 0 if size <= SMALL_BYTES else (size - 1) // SIZE_STEP
         Request.__init__(self, "append", args, payload)
 
@@ -44,12 +45,14 @@ class Merged(Request):
 
     def __init__(self, first: Submission) -> None:
         Request.__init__(self, "append", first.args, deadline_ms=first.deadline_ms)
-        self.last_ms, self.patience_ms = first.last_ms, first.patience_ms
+        self.last_ms = first.last_ms
+        self.patience_ms = first.patience_ms
         self.members, self.asked_ms, self._bytes = [first], first.asked_ms, len(first.payload or b"")
 
     def add(self, job: Submission, max_batch: int, max_message: int) -> bool:
         """Add a job if it fits the other jobs and the broker's limits, and return whether it does."""
-        size, count = self._bytes + len(job.payload or b""), len(self.members)
+        size = self._bytes + len(job.payload or b"")
+        count = len(self.members)
         if (
             self.args != ({**job.args, "ids": self.args.get("ids")} if "ids" in job.args else job.args)
             or job.sort != self.members[0].sort
@@ -81,5 +84,6 @@ class Merged(Request):
                 job.body = {**self.body, "offset": self.body["offset"] + at, "count": 1}
             else:
                 job.error = copy(self.error)
-            job.sequence, job.done = self.sequence, True
+            job.sequence = self.sequence
+            job.done = True
         return self.members

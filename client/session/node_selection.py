@@ -7,7 +7,8 @@ from random import Random
 
 # Limits for the pause after all nodes have been tried. The pause is random, so that many clients do not all reconnect
 # at once.
-PAUSE_FIRST_MS, PAUSE_MAX_MS = 60, 2_000
+PAUSE_FIRST_MS = 60
+PAUSE_MAX_MS = 2_000
 # A pause is at most the outage's duration so far divided by this number, so it stays short during an election.
 PAUSE_SHARE = 6
 SHUN_MS = 1_000  # skip an unresponsive node for this long, since each attempt to use it costs a full timeout
@@ -38,7 +39,9 @@ class NodeSelection:
         choice = self._choose(now_ms)
         if choice is None:  # every node has been tried or is being skipped as unresponsive
             choice = min(self.endpoints, key=lambda endpoint: self._shunned.get(endpoint, 0))
-        self._at, self._hint, self._refused = choice, None, False
+        self._at = choice
+        self._hint = None
+        self._refused = False
         self._tried.add(choice)
         return choice
 

@@ -100,7 +100,8 @@ class Session:
         self.epoch = 0
         self.terms = Terms()
         self.timeout_ms = 60_000
-        self.max_message, self.max_batch = 64 * 2**20, 10_000
+        self.max_message = 64 * 2**20
+        self.max_batch = 10_000
         self.max_value = self.max_body = 0  # the largest value, and the largest body with its values
         self.nodes: set[str] = set()  # the addresses that the broker has announced
         self.files: Mapping[str, Any] | None = None  # where a private broker keeps large values
@@ -258,14 +259,17 @@ class Session:
                 self.revision = int(body.get("revision", self.revision))
                 self._learn(body, now_ms)
             return  # the message answers no outstanding request: it is a reply to `hello` or a ping, or a duplicate
-        self._transfers.answered_ms, self._transfers.answered_asked_ms = now_ms, request.asked_ms
+        self._transfers.answered_ms = now_ms
+        self._transfers.answered_asked_ms = request.asked_ms
         if status == "ok":
             self._failure_detector.answered(now_ms)
             if self._node_selection.failing_ms is not None:
                 self._node_selection.served()
             self._window.settle(request)
             if not request.done:
-                request.body, request.data, request.done = body, payload, True
+                request.body = body
+                request.data = payload
+                request.done = True
                 self.finished += request.distribute() if type(request) is Merged else (request,)
         else:
             self._failure_detector.received(now_ms)
@@ -320,7 +324,8 @@ class Session:
         self.link += 1
         self.endpoint = self._node_selection.take(now_ms)
         self.sends.clear()
-        self.state, self._asks_progress = State.CONNECTING, True
+        self.state = State.CONNECTING
+        self._asks_progress = True
         self._deadline_ms = now_ms + self._failure_detector.handshake_ms(now_ms - self._lost_ms)
 
     def _note_break(self, now_ms: int) -> None:
@@ -373,7 +378,9 @@ class Session:
 
     def _begin(self, body: Mapping[str, Any], now_ms: int) -> None:
         try:
-            session, last, limits = body["session"], int(body["last"]), body["limits"]
+            session = body["session"]
+            last = int(body["last"])
+            limits = body["limits"]
             self._window.size, self._window.parked_max = int(limits["window"]), int(limits["parked"])
             self.timeout_ms = int(limits["session_timeout_ms"])
             self.max_message, self.max_batch = int(limits["max_message"]), int(limits["max_batch"])
@@ -464,7 +471,8 @@ class Session:
     def _finish(self, request: Request, error: PenstockError) -> None:
         self._window.timed.discard(request)
         if not request.done:
-            request.done, request.error = True, error
+            request.done = True
+            request.error = error
             self.finished += request.distribute() if type(request) is Merged else (request,)
 
     def _fail_or_split(self, request: Request, error: PenstockError, now_ms: int) -> None:
@@ -618,7 +626,9 @@ class Session:
         return max(self._retry_for_ms, request.outage_ms)
 
     def _not_served(self, request: Request) -> PenstockError:
-        op, waited_s, names = request.op, self._retry_ms_of(request) / 1000, ", ".join(self._node_selection.endpoints)
+        op = request.op
+        waited_s = self._retry_ms_of(request) / 1000
+        names = ", ".join(self._node_selection.endpoints)
         if (unreachable := self._describe_unreachable()) and (self._unserved or not self._rejections):
             kind = Timeout if self._unserved is None else NoQuorum
             hint = "check that the primary runs, and that the network and firewalls let this machine reach it"

@@ -27,7 +27,8 @@ class Terms:
 
     def note(self, reported: Sequence[int] | None) -> Term | None:
         """Record the term from a reply to `hello`, and return it if it has changed. Not every node reports a term."""
-        before, self._current = self._current, None if reported is None else Term(*reported[:2])
+        before = self._current
+        self._current = None if reported is None else Term(*reported[:2])
         if before is None or self._current in (None, before):
             return None
         assert self._current is not None

@@ -34,7 +34,8 @@ class Transfers:
         self._broken: tuple[str | None, dict[Request, int]] = None, {}
 
     def note_movement(self, since_ms: int, now_ms: int) -> None:
-        self._moved_since_ms, self._moved_ms = max(since_ms, self._moved_since_ms), now_ms
+        self._moved_since_ms = max(since_ms, self._moved_since_ms)
+        self._moved_ms = now_ms
 
     def note_reply(self, request: Request, size: int) -> None:
         """Record that the node has started to send a large reply."""
@@ -69,21 +70,27 @@ class Transfers:
 
         The link is to blame only if the same node serves the client again.
         """
-        (before, stuck), self._broken = self._broken, (None, {})
+        (before, stuck) = self._broken
+        self._broken = (None, {})
         hopeless = []
-        for request, lasted_ms in stuck.items() if before == endpoint else ():
-            times = self._attempts.setdefault(request, [])
-            times.append(lasted_ms)
-            size = self._measure(request)
-            if size >= LARGE_BYTES and sum(each >= CROSSING_MS for each in times) >= ATTEMPTS_MAX and not request.done:
-                what = "the reply to" if request in self._reply_bytes else "the request"
-                error = TooLarge(
-                    f"{what} {request.op!r} has {size / 2**20:.1f} MiB, and did not get through the link to {endpoint} "
-                    f"in {len(times)} attempts and {sum(times) // 1000} s",
-                    "one message must cross the link in 30 s: use smaller messages or a faster link, or pass the data "
-                    "as a job's argument, which is sent in parts",
-                )
-                hopeless.append((request, error))
+        if before == endpoint:
+            for request, lasted_ms in stuck.items():
+                times = self._attempts.setdefault(request, [])
+                times.append(lasted_ms)
+                size = self._measure(request)
+                if (
+                    size >= LARGE_BYTES
+                    and sum(each >= CROSSING_MS for each in times) >= ATTEMPTS_MAX
+                    and not request.done
+                ):
+                    what = "the reply to" if request in self._reply_bytes else "the request"
+                    error = TooLarge(
+                        f"{what} {request.op!r} has {size / 2**20:.1f} MiB, and did not get through the link "
+                        f"to {endpoint} in {len(times)} attempts and {sum(times) // 1000} s",
+                        "one message must cross the link in 30 s: use smaller messages or a faster link, or pass the "
+                        "data as a job's argument, which is sent in parts",
+                    )
+                    hopeless.append((request, error))
         return hopeless
 
     def _measure(self, request: Request) -> int:

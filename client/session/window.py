@@ -30,7 +30,9 @@ class Window:
     """Flow control for a session's unanswered requests."""
 
     def __init__(self) -> None:
-        self.size, self.parked_max = 1, 1  # how many write requests and how many long-polling requests may be in flight
+        # how many write requests and how many long-polling requests may be in flight
+        self.size = 1
+        self.parked_max = 1
         self.frame_max = 2**26  # the broker's limit for a frame, in bytes, without FRAME_SLACK_BYTES
         self.outstanding: dict[int, Request] = {}  # by sequence number, in the order in which they were sent
         self.timed: set[Request] = set()  # the requests with a deadline
@@ -41,7 +43,8 @@ class Window:
         self.merged: set[str] = set()  # the queues with an outstanding merged request
         self._large: dict[int, int] = {}  # the size of each large outstanding request, by sequence number
         self._large_bytes = 0  # the sum of the sizes in `_large`
-        self._next_counted, self._next_free = 1, -1
+        self._next_counted = 1
+        self._next_free = -1
 
     @property
     def next_counted(self) -> int:

@@ -27,7 +27,8 @@ def read_calls(
 
     Of the jobs of tasks, only the `listed` are read.
     """
-    named, rows = dict[int, JobRow](), dict[int, JobRow]()
+    named = dict[int, JobRow]()
+    rows = dict[int, JobRow]()
     with suppress(PermissionDenied):  # The user may see statistics, but not the jobs.
         for offset in listed:
             named |= yield from rows_between(queue, offset, offset + 1, True)
@@ -49,7 +50,11 @@ def _call_of_task(row: JobRow) -> str:
         return shortened(" ".join(map(str, words)), CALL_SHOWN)
     words = [f"{key}={shortened(repr(it)) if type(it) in SCALARS else '...'}" for key, it in row.arguments.items()]
     text = shortened(", ".join(words + ["..."] * (not row.has_all_arguments)), CALL_SHOWN)
-    return "" if pool_option(row.task) else f"{row.task}({text})" if row.task else text
+    if pool_option(row.task):
+        return ""
+    if row.task:
+        return f"{row.task}({text})"
+    return text
 
 
 def _sum_up(name: str, rows: Sequence[JobRow]) -> dict[str, Any]:

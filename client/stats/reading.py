@@ -66,8 +66,10 @@ def read_jobs(queue: str, spans: Sequence[Span], take: Callable[[Part], None]) -
 
     Raises NotFound if a job never existed.
     """
-    now_ms, own = 0, distinct(spans)
-    left, generation = own, 0
+    now_ms = 0
+    own = distinct(spans)
+    left = own
+    generation = 0
     while left:
         retries: list[Span] = []
         for first, count in left:
@@ -81,8 +83,10 @@ def read_jobs(queue: str, spans: Sequence[Span], take: Callable[[Part], None]) -
                     take(part)
                     if part.again is not None and part.again[0] == queue and part.again[1] > part.first:
                         retries += _outside(own, part.again[1], part.again[1] + part.count)
-                first, now_ms = body["next"], body["now_ms"]
-        left, generation = distinct(retries), generation + 1
+                first = body["next"]
+                now_ms = body["now_ms"]
+        left = distinct(retries)
+        generation = generation + 1
     return now_ms
 
 

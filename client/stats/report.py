@@ -130,7 +130,9 @@ def advice_of(study: Summary) -> Iterator[str]:
 
 
 def _about_time(study: Summary) -> Iterator[str]:
-    (start_ms, _), elapsed_s, busy = study.window_ms, study.elapsed_s or 0.0, study.busy
+    (start_ms, _) = study.window_ms
+    elapsed_s = study.elapsed_s or 0.0
+    busy = study.busy
     paused_s = sum(until_ms - from_ms for from_ms, until_ms in study.pauses_ms) / 1000
     notable_s = max(NOTABLE_S, NOTABLE * (elapsed_s - paused_s))
     if paused_s >= notable_s:
@@ -143,13 +145,15 @@ def _about_time(study: Summary) -> Iterator[str]:
     if study.periods and (without_s := _without_pool_s(study)) >= notable_s:
         yield f"For {age_text(without_s)}, none of the pools that ran these jobs was running."
     wasted_us, wasted = (sum(totals[status] for status in WASTED) for totals in (study.busy_us, study.attempts))
-    wasted_us, after = wasted_us - study.saved_us, ", after their last save" if study.saved_us else ""
+    wasted_us = wasted_us - study.saved_us
+    after = ", after their last save" if study.saved_us else ""
     if wasted_us >= max(1e6 * NOTABLE_S, NOTABLE * study.busy_us.total()):
         attempts = _counted(wasted, "attempt")
         yield f"{age_text(wasted_us / 1e6)} of rank time went into {attempts} that did not succeed{after}."
     if busy is None or not study.seconds.total:
         return
-    median_s, tail_s = study.seconds.percentile(50), study.tail_s
+    median_s = study.seconds.percentile(50)
+    tail_s = study.tail_s
     slowest = next(iter(study.slowest.jobs()), None)
     is_tail = tail_s >= notable_s and not study.counts[JobStatus.QUEUED] and busy < 1 - NOTABLE
     if is_tail and slowest is not None and slowest.seconds > 3 * median_s:
@@ -165,10 +169,12 @@ def _about_time(study: Summary) -> Iterator[str]:
 
 
 def _without_pool_s(study: Summary) -> float:
-    covered_ms, (at_ms, end_ms) = 0.0, study.window_ms
+    covered_ms = 0.0
+    (at_ms, end_ms) = study.window_ms
     length_ms = end_ms - at_ms
     for start_ms, stop_ms in sorted([*map(study.overlap_ms, study.periods), *study.pauses_ms]):
-        covered_ms, at_ms = covered_ms + max(0.0, stop_ms - max(at_ms, start_ms)), max(at_ms, stop_ms)
+        covered_ms = covered_ms + max(0.0, stop_ms - max(at_ms, start_ms))
+        at_ms = max(at_ms, stop_ms)
     return (length_ms - covered_ms) / 1000
 
 
@@ -198,7 +204,12 @@ def _about_memory(study: Summary) -> Iterator[str]:
 
 
 def _rounded_up(size: float) -> int:
-    step = 1 << 30 if size > 3 << 30 else 1 << 29 if size > 1 << 30 else 50 << 20
+    if size > 3 << 30:
+        step = 1 << 30
+    elif size > 1 << 30:
+        step = 1 << 29
+    else:
+        step = 50 << 20
     return ceil(size / step) * step
 
 

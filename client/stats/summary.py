@@ -70,7 +70,8 @@ class TopTen:
         for offset in range(run.first, run.first + min(run.count, TOP)):
             if len(self._heap) == TOP and value <= self._heap[0][0]:
                 return
-            host, self._added = run.host or host_of(attempt.owner) or "", self._added + 1
+            host = run.host or host_of(attempt.owner) or ""
+            self._added = self._added + 1
             job = Worst(value, offset, status, (run.each_us + saved_us) / 1e6, run.memory_bytes, run.asked_bytes, host)
             (heappushpop if len(self._heap) == TOP else heappush)(self._heap, (value, -offset, self._added, job))
 
@@ -252,7 +253,8 @@ class Summary:
     @property
     def pauses_ms(self) -> list[tuple[float, float]]:
         """The times between the end of all jobs and the start of their retries, in which nothing was left to run."""
-        pauses, end_ms = [], 0.0
+        pauses = []
+        end_ms = 0.0
         for generation, (began_ms, last_ms) in sorted(self._generations.items()):
             pauses += [(end_ms, began_ms)] if generation and 0 < end_ms < began_ms else []
             end_ms = max(end_ms, last_ms)
@@ -266,7 +268,8 @@ class Summary:
     @property
     def capacity_s(self) -> float:
         """The rank time that the pools had to offer during `window_ms`, without the pauses before retries."""
-        total_ms, pauses = 0.0, self.pauses_ms
+        total_ms = 0.0
+        pauses = self.pauses_ms
         for period in self.periods:
             start_ms, end_ms = self.overlap_ms(period)
             paused_ms = sum(max(0.0, min(end_ms, until_ms) - max(start_ms, from_ms)) for from_ms, until_ms in pauses)
@@ -286,7 +289,8 @@ class Summary:
     @property
     def left_s(self) -> float | None:
         """The estimated seconds until the last job ends, or None if it has ended or that cannot be estimated."""
-        ranks, finished = sum(each.ranks for each in self.periods if not each.how), self.seconds.total
+        ranks = sum(each.ranks for each in self.periods if not each.how)
+        finished = self.seconds.total
         is_held_back = any(self.counts[status] for status in (JobStatus.DELAYED, JobStatus.WAITING, JobStatus.FAILED))
         if not (self.unfinished and ranks and finished >= min(SURE_JOBS, SURE_PART * self.total)) or is_held_back:
             return None

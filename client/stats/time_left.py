@@ -17,7 +17,8 @@ def time_left(by_rate_s: float, running: Iterable[tuple[float, float | None]], i
     `by_rate_s` assumes that jobs keep finishing at the rate so far. `running` has the age in seconds and the progress
     of each running job, and `is_last` is true if no job is waiting to start.
     """
-    left_s, oldest_s = by_rate_s, None
+    left_s = by_rate_s
+    oldest_s = None
     for age_s, progress in running:
         if progress is not None and progress >= SURE_PROGRESS:
             left_s = max(left_s, age_s * (1 - progress) / progress)

@@ -50,7 +50,12 @@ class Timeline:
         for _, owner, status, run, _ in part.attempts:
             is_again = status == JobStatus.DONE and failed
             failed |= status != JobStatus.DONE
-            style = "retry" if is_again else status if status in STYLES else "cancelled"
+            if is_again:
+                style = "retry"
+            elif status in STYLES:
+                style = status
+            else:
+                style = "cancelled"
             for rank in run.ranks or (NO_RANK,):
                 if (owner, rank) not in self._rows and len(self._rows) == ROWS_MAX:
                     self._is_cut = True
@@ -80,8 +85,11 @@ class Timeline:
             known.memory_bytes = max(known.memory_bytes, bar.memory_bytes)
 
     def _coarsen(self) -> None:
-        long, merged = self._long, self._slots.values()
-        self._long, self._slots, self._slot_us = [], {}, 2 * self._slot_us or 1_000
+        long = self._long
+        merged = self._slots.values()
+        self._long = []
+        self._slots = {}
+        self._slot_us = 2 * self._slot_us or 1_000
         for bar in merged:
             self._merge(bar)
         for bar in long:
@@ -96,8 +104,10 @@ class Timeline:
         bars = [*self._long, *self._slots.values()]
         if not bars:
             return None
-        start_ms, end_ms = int(study.window_ms[0]), study.window_ms[1]
-        rows, lost_ms = dict(self._rows), {}
+        start_ms = int(study.window_ms[0])
+        end_ms = study.window_ms[1]
+        rows = dict(self._rows)
+        lost_ms = {}
         began = {owner: end_ms for owner, _ in rows}
         for bar in bars:
             began[bar.row[0]] = min(began[bar.row[0]], bar.began_us / 1000)
@@ -114,7 +124,8 @@ class Timeline:
         }
         flat: list[float] = []
         for bar in sorted(bars, key=lambda bar: (numbers[bar.row], bar.began_us)):
-            from_ms, length_ms = bar.began_us / 1000, (bar.end_us - bar.began_us) / 1000
+            from_ms = bar.began_us / 1000
+            length_ms = (bar.end_us - bar.began_us) / 1000
             if bar.style == "lost" and (until_ms := lost_ms.get(bar.row[0])) and until_ms > from_ms:
                 length_ms = min(length_ms, until_ms - from_ms)  # The broker noticed the loss only later.
             percent = min(100, round(100 * bar.busy_us / max(1, bar.end_us - bar.began_us))) if bar.count > 1 else 100

@@ -50,7 +50,9 @@ class AsyncTable(AsyncMethods, BaseTable):
     `watch`, `mirror` and `lock` work with either `async with` or `await`.
     """
 
-    WATCH, MIRROR, LOCK = AsyncRowWatch, AsyncMirror, AsyncLock
+    WATCH = AsyncRowWatch
+    MIRROR = AsyncMirror
+    LOCK = AsyncLock
 
     describe = awaited(Table.describe)
     get = awaited(Table.get)

@@ -87,7 +87,8 @@ class BaseFoldTransaction:
 
         The message fails if the sum would be below `low` or above `high`.
         """
-        change, before = _Change(amount=amount, low=low, high=high), self._changes.get((table, key))
+        change = _Change(amount=amount, low=low, high=high)
+        before = self._changes.get((table, key))
         if before is not None:
             if not change.is_plain_sum or not before.is_plain_sum:
                 raise _EndBatch
@@ -191,7 +192,9 @@ class Folding:
 
     def messages(self) -> Iterator[Any]:
         """Start a new transaction, and yield the messages for it."""
-        self.transaction, self._done, self._is_ended = self._transaction_class(self._connection), [], False
+        self.transaction = self._transaction_class(self._connection)
+        self._done = []
+        self._is_ended = False
         while self._todo and len(self._done) < self._limit and not self._is_ended:
             self.transaction._begin_message()
             message = self._todo.popleft()
@@ -227,7 +230,8 @@ class Folding:
                 yield from self._refused(error, isinstance(error, Conflict) and not transaction._breaks_bound(error))
             else:
                 self.count += len(self._done)
-                self._limit, self._conflicts = min(BATCH, 2 * self._limit), 0
+                self._limit = min(BATCH, 2 * self._limit)
+                self._conflicts = 0
             self._done = []
         if self._trim_s is not None and time.monotonic() >= self._trim_s:
             yield from self.trim()

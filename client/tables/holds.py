@@ -80,7 +80,8 @@ class BaseHold:
 
 def open_hold(connection: BaseConnection, lease: Duration, cls: type[H]) -> Steps[H]:
     """Acquire a lease without messages, and return it as an instance of `cls`."""
-    lease_ms, asked_ms = LEASE.pack(lease, "lease"), connection.now_ms()
+    lease_ms = LEASE.pack(lease, "lease")
+    asked_ms = connection.now_ms()
     answer: Request = yield Request("hold", {"lease_ms": lease_ms}, orphaned=_given_back)
     return cls(connection, answer.body["lease"], lease_ms, asked_ms)
 

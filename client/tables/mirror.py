@@ -101,7 +101,8 @@ class BaseMirror(Mapping[str, Any]):
     # -- steps -----------------------------------------------------------------------------------------------------
 
     def _wait(self, version: int, timeout: Duration | None) -> Steps[None]:
-        version, deadline = VERSION.pack(version, "version"), Deadline(timeout)
+        version = VERSION.pack(version, "version")
+        deadline = Deadline(timeout)
         self._wanted.append(version)
         try:
             with self._connection.lock:

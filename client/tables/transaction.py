@@ -40,7 +40,9 @@ from .rows import Leased, Locked, Row, checked_key, checked_table, get_rows, lea
 ATTEMPTS_MAX = 10  # the maximum number of attempts in `Client.transact`
 PAUSE_S = 0.01  # the base of the random pause between attempts, which doubles each time
 PRESENT = -1  # as an expected version, this means that the row must exist
-SEEN, BOUND, TTL = Nullable(VERSION), Nullable(AMOUNT), Nullable(Milliseconds(1, DELAY_MAX_MS))
+SEEN = Nullable(VERSION)
+BOUND = Nullable(AMOUNT)
+TTL = Nullable(Milliseconds(1, DELAY_MAX_MS))
 
 
 class Batch(NamedTuple):
@@ -103,8 +105,10 @@ class BaseTransaction:
         lease: Leased | None = None,
     ) -> None:
         """Write a row in `table` when the transaction commits. The other arguments are the same as for `Table.put`."""
-        packed, version = values.pack(value), SEEN.pack(version, "version")
-        lease_id, ttl_ms = lease_of(lease), TTL.pack(ttl, "ttl")
+        packed = values.pack(value)
+        version = SEEN.pack(version, "version")
+        lease_id = lease_of(lease)
+        ttl_ms = TTL.pack(ttl, "ttl")
         self._add("put", [*self._change(table, key), version, ttl_ms, lease_id])
         self._values.append(packed)
 
@@ -114,7 +118,8 @@ class BaseTransaction:
         The commit raises `Conflict` if the sum would be below `low` or above `high`. Afterwards, `sums` has the sum.
         """
         amount = AMOUNT.pack(amount, "amount")
-        low, high = BOUND.pack(low, "low"), BOUND.pack(high, "high")
+        low = BOUND.pack(low, "low")
+        high = BOUND.pack(high, "high")
         self._add("add", [*self._change(table, key), amount, low, high])
 
     def delete(self, table: str, key: str, version: int | None = None) -> None:
@@ -144,7 +149,8 @@ class BaseTransaction:
         packed, header, properties = spec.pack(bytes(body) if is_raw else packed, not is_raw)
         self._check_open()
         self._incarnations |= dict.fromkeys(properties.pop(INCARNATIONS, ()))
-        name, last = checked_table(spec.queue), self._batches[-1] if self._batches else None
+        name = checked_table(spec.queue)
+        last = self._batches[-1] if self._batches else None
         if last is None or last.queue != name or last.properties != properties or "ids" in properties:
             if len(self._batches) == SENDS_MAX:
                 raise LimitReached(
@@ -196,7 +202,8 @@ class BaseTransaction:
     def _commit(self) -> Steps[None]:
         if not self._batches:
             return self._carry_out(wire.pack_payload)
-        queues, first = dict.fromkeys(batch.queue for batch in self._batches), len(self._values) + len(self._results)
+        queues = dict.fromkeys(batch.queue for batch in self._batches)
+        first = len(self._values) + len(self._results)
         return traced(self._connection, "send", ", ".join(queues), self._carry_out, first)
 
     def _carry_out(self, pack: Pack) -> Steps[None]:
@@ -235,7 +242,8 @@ class BaseTransaction:
         self._settled.finish()
         self._connection.saw(body["version"])
         self.version, self.sums, self.repeated = body["version"], list(body["sums"]), bool(body.get("repeated"))
-        self.differs, self._is_stale = bool(body.get("differs")), "deleted" in body
+        self.differs = bool(body.get("differs"))
+        self._is_stale = "deleted" in body
         if self._is_stale:
             warn_of_stale_key(self._once, body["deleted"])
         # If `once` was used before, the offsets belong to the earlier transaction, which may have had a different

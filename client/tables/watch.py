@@ -21,7 +21,9 @@ from ..connection.streams import AsyncReader, BaseReader, Reader, Stream
 from ..session.request import Request
 from .rows import PackedRow, Row, Scan, checked_key, checked_prefix, read_rows, rows_of
 
-PUT, DELETE, CURRENT = "put", "delete", "current"
+PUT = "put"
+DELETE = "delete"
+CURRENT = "current"
 POLL_MS = 100  # the polling interval for a replica, which cannot hold requests open
 
 
@@ -101,7 +103,9 @@ class RowStream(Stream[RowChange]):
             return False
         # Later versions are used again, with other values.
         self._reported = {key: version if version <= kept else -1 for key, version in self._reported.items()}
-        self._scan, self._missing, self.position = self._new_scan(), {*self._reported}, 0
+        self._scan = self._new_scan()
+        self._missing = {*self._reported}
+        self.position = 0
         self._is_page_next = self.is_behind = True
         return True
 
@@ -123,7 +127,8 @@ class RowStream(Stream[RowChange]):
         self.is_behind = answer.body["more"] or self._scan is not None
         self._is_page_next = self._scan is not None and not self._scan.over
         if answer.body["reset"]:
-            self._scan, self._is_page_next = self._new_scan(), True
+            self._scan = self._new_scan()
+            self._is_page_next = True
             self._missing = {*self._reported}
             return []
         found = answer.body["changes"]

@@ -18,7 +18,8 @@ Headers = list[Header] | None  # None if no message has headers
 _IMMUTABLE = frozenset({str, int, float, bool, bytes, type(None), msgpack.ExtType})
 
 # The W3C Trace Context headers, which programs in other languages also read and write.
-TRACE, TRACE_STATE = "traceparent", "tracestate"
+TRACE = "traceparent"
+TRACE_STATE = "tracestate"
 _TRACE = re.compile(r"00-(?!0{32})([0-9a-f]{32})-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2}")
 
 

@@ -40,11 +40,14 @@ class Histogram:
         `share` selects the quantile: 0.5 is the median. The estimate equals `histogram_quantile` in Prometheus.
         Durations above the highest bucket bound count as that bound.
         """
-        wanted, before, low = share * self.count, 0, 0.0
+        wanted = share * self.count
+        before = 0
+        low = 0.0
         for bound, count in zip(self.bounds, self.counts, strict=False):
             if count and before + count >= wanted:
                 return low + (bound - low) * (wanted - before) / count
-            before, low = before + count, bound
+            before = before + count
+            low = bound
         return low if self.count else None
 
     def summary(self) -> dict[str, float | None]:
@@ -66,7 +69,8 @@ class Histogram:
 
         If the node has restarted in between, its counts started from 0, and this histogram is returned unchanged.
         """
-        old, new = before._by_bound(), self._by_bound()
+        old = before._by_bound()
+        new = self._by_bound()
         if any(count > new.get(bound, 0) for bound, count in old.items()):
             return self
         counts = tuple(count - old.get(bound, 0) for bound, count in new.items())

@@ -92,7 +92,8 @@ class JobRun:
     def from_body(cls, body: Sequence[Any]) -> JobRun:
         """Build an instance from the broker's reply. For internal use."""
         attempt, owner, status, fields = body
-        run, (pool, host) = Run._make(fields), pool_of(owner)
+        run = Run._make(fields)
+        (pool, host) = pool_of(owner)
         return cls(
             attempt, status, pool, run.host or host, tuple(run.ranks), run.began_us / 1e6,
             None if status == JobStatus.RUNNING else (run.began_us + run.took_us) / 1e6, run.took_us / 1e6,

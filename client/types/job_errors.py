@@ -23,7 +23,8 @@ from ...protocol.refusal_texts import SHARED_CALL, is_loss
 
 ERROR_MAX = 62_000  # the most bytes in a packed error; the broker does not store errors above 64 KiB
 # The most bytes for an error's message and for its exception arguments. The traceback gets the rest of ERROR_MAX.
-MESSAGE_MAX, ARGUMENTS_MAX = 12_000, 20_000
+MESSAGE_MAX = 12_000
+ARGUMENTS_MAX = 20_000
 ARGUMENT_MAX = 2_000  # each exception argument is cut to this many bytes if all together exceed ARGUMENTS_MAX
 # the error type of a call that failed because the executor's initializer raised
 INITIALIZER_FAILED = "InitializerFailed"
@@ -37,7 +38,8 @@ def pack_error(error: BaseException | Mapping[str, Any] | str) -> bytes:
     """Encode an error, given as an exception, a dictionary or a string. Raises InvalidArgument."""
     if isinstance(error, BaseException):
         text = "".join(traceback.format_exception(error))
-        error_type, arguments = type(error).__name__, arguments_of(error)
+        error_type = type(error).__name__
+        arguments = arguments_of(error)
         error = {"type": error_type, "message": words_of(error), "traceback": text, "arguments": arguments}
     elif isinstance(error, str):
         error = {"message": error}
@@ -189,7 +191,8 @@ def reason_of(error: BaseException | Mapping[str, Any] | str) -> str:
         error = {"type": type(error).__name__, "message": words_of(error)}
     elif isinstance(error, str):
         error = {"message": error}
-    error_type, message = str(error.get("type") or ""), str(error.get("message") or "")
+    error_type = str(error.get("type") or "")
+    message = str(error.get("message") or "")
     reason = f"{error_type}: {message}" if error_type and message else error_type or message
     if reason.endswith(SHARED_CALL):  # The broker looks for this remark, so it must survive all shortening.
         start = shortened(reason.removesuffix(SHARED_CALL), MESSAGE_MAX)
@@ -209,7 +212,8 @@ def job_failed(job: str, data: bytes | None, reason: str | None) -> JobFailed:
     error = values.unpack(data) if data else None
     if not isinstance(error, Mapping):
         return JobFailed(f"job {job} failed: {reason or 'no reason was given'}")
-    error_type, message = str(error.get("type") or ""), str(error.get("message") or reason or "")
+    error_type = str(error.get("type") or "")
+    message = str(error.get("message") or reason or "")
     rank = error.get("rank")
     where = f" on rank {rank}" if rank is not None else ""
     if host := other_host_in(data):

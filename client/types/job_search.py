@@ -137,7 +137,8 @@ class JobRow:
             return self.run.started_at, self.run.seconds if self.run.ended_at or now else None
         if self.leased_at is None:
             return None, None
-        began, ended = began_ms(1000 * self.leased_at, 1000 * (self.started_at or 0)) / 1000, self.ended_at or now
+        began = began_ms(1000 * self.leased_at, 1000 * (self.started_at or 0)) / 1000
+        ended = self.ended_at or now
         return began, None if ended is None else max(0.0, ended - began)
 
     @classmethod

@@ -26,7 +26,8 @@ def read_due(options: Mapping[str, Any]) -> Mapping[str, Any]:
 
     A relative `due` such as "+15m" becomes a `delay`, so that a repeated request has the same arguments.
     """
-    due, dues = options.get("due"), options.get("dues")
+    due = options.get("due")
+    dues = options.get("dues")
     if isinstance(due, str):
         distance = distance_of(due)
         if distance is not None and options.get("delay") is None:

@@ -50,12 +50,16 @@ def literal_of(data: bytes, opcodes_max: int | None = OPCODES_MAX) -> Any:
 
     The time is proportional to the number of opcodes that are read. `None` means that there is no limit.
     """
-    stack, memo, marks = list[Any](), list[Any](), list[int]()
+    stack = list[Any]()
+    memo = list[Any]()
+    marks = list[int]()
     try:
         for opcode, argument, _ in islice(genops(data), opcodes_max):
-            name, before = opcode.name, opcode.stack_before
+            name = opcode.name
+            before = opcode.stack_before
             start = marks.pop() - before.index(markobject) if markobject in before else len(stack) - len(before)
-            taken, stack[start:] = stack[start:], []
+            taken = stack[start:]
+            stack[start:] = []
             if name == "STOP":
                 return taken[0]
             if name == "MARK":

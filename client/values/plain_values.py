@@ -210,7 +210,8 @@ def difference(sent: Any, arrived: Any, where: str, is_same: Callable[[Any, Any]
     if is_converted(cls) and cls is not type(arrived) and not isinstance(sent, str | int | float):
         return changed
     if is_model(cls) or dataclasses.is_dataclass(cls):
-        ours, theirs = fields_of(sent), fields_of(arrived)
+        ours = fields_of(sent)
+        theirs = fields_of(arrived)
         if not is_model(cls) and not getattr(sent, "__dict__", {}).keys() <= ours.keys():
             from .lost_attributes import warn_of_lost_attributes  # Most dataclasses have only fields.
 

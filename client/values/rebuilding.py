@@ -47,9 +47,10 @@ def convert_checked(
     errors = []
     for reading in readings:
         # If a model does not accept the values of its own factories, it may still work without them.
-        for fields in ("needed", "set") if only_set else ():
-            with suppress(InvalidArgument):
-                return _convert_checked(value, converter, where, reading, fields), reading
+        if only_set:
+            for fields in ("needed", "set"):
+                with suppress(InvalidArgument):
+                    return _convert_checked(value, converter, where, reading, fields), reading
         try:
             return _convert_checked(value, converter, where, reading, "all"), reading
         except InvalidArgument as error:

@@ -42,7 +42,8 @@ class SavedTypes:
             try:
                 return pack(value), (shape := self._shape_of(False, value)) and [shape, True]
             except InvalidArgument:
-                data, shape = pack(plain := to_plain(value)), self._shape_of(True, value)
+                data = pack(plain := to_plain(value))
+                shape = self._shape_of(True, value)
             if found := difference(value, self._rebuilt(plain, shape), "the value"):
                 raise InvalidArgument(found, "save a plain value")
         except (RecursionError, TypeError, ValueError) as error:

@@ -18,7 +18,8 @@ _SETS = (set, frozenset, Collection)  # Arguments with these annotations may als
 
 def check_of(annotation: Any) -> Check | None:
     """Return a function that tests whether a value fits `annotation`, or None if there is nothing to check."""
-    origin, arguments = typing.get_origin(annotation), typing.get_args(annotation)
+    origin = typing.get_origin(annotation)
+    arguments = typing.get_args(annotation)
     if origin in (typing.Union, types.UnionType):
         return _any_of([check_of(option) for option in arguments])
     if origin is typing.Literal:

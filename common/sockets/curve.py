@@ -21,7 +21,9 @@ from ..moved import keep_stored_names
 from ..text.decoding import text_of
 from ..text.secret_files import mode_if_open
 
-UNLISTED, REMOVED = 400, 500  # ZAP status codes (RFC 27), which libzmq passes to the refused node.
+# ZAP status codes (RFC 27), which libzmq passes to the refused node.
+UNLISTED = 400
+REMOVED = 500
 
 DOMAIN = b"penstock"
 ZAP_ENDPOINT = "inproc://zeromq.zap.01"  # RFC 27 prescribes this address.

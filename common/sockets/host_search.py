@@ -93,7 +93,8 @@ def addresses_of(host: str, port: int) -> list[Place]:
 
 
 def _text_of(place: Sequence[Any]) -> str:
-    host, scope = str(place[0]), place[3] if len(place) > 3 else 0
+    host = str(place[0])
+    scope = place[3] if len(place) > 3 else 0
     return f"{host}%{scope}" if scope and "%" not in host else host  # A link-local address needs its scope id.
 
 
@@ -103,11 +104,14 @@ def first_to_answer(places: Sequence[Place]) -> Place:
     Raises OSError if none answers.
     """
     error: OSError = TimeoutError(errno.ETIMEDOUT, f"nobody answered within {CONNECT_S:g} s")
-    waiting, ends_s, next_s = [*places], time.monotonic() + CONNECT_S, 0.0
+    waiting = [*places]
+    ends_s = time.monotonic() + CONNECT_S
+    next_s = 0.0
     with ExitStack() as closing, DefaultSelector() as selector:
         while (now_s := time.monotonic()) < ends_s and (waiting or selector.get_map()):
             if waiting and (now_s >= next_s or not selector.get_map()):
-                next_s, place = now_s + NEXT_S, waiting.pop(0)
+                next_s = now_s + NEXT_S
+                place = waiting.pop(0)
                 try:
                     selector.register(closing.enter_context(_begin(place)), EVENT_WRITE, place)
                 except OSError as refusal:

@@ -97,7 +97,8 @@ class KernelSocket(NamedTuple):
         """
         try:
             with self._open() as duplicate:
-                queued, counters = system.queued_bytes(duplicate), system.tcp_counters(duplicate)
+                queued = system.queued_bytes(duplicate)
+                counters = system.tcp_counters(duplicate)
                 return None if counters is None else counters[0], queued
         except OSError:
             return None, 0  # The connection is closed, or the system does not provide the counts.

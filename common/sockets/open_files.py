@@ -43,7 +43,8 @@ def check_free_files(count: int) -> None:
             ) from None
         if error.errno != errno.EMFILE:
             raise
-        soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)[0], system.file_limit()
+        soft = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+        hard = system.file_limit()
         remedy = f"start this program after `ulimit -n {hard}`" if soft < hard else RAISE
         raise LimitReached(
             f"this process has no file descriptor left for a connection: it may have {soft}",

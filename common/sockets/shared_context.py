@@ -52,7 +52,8 @@ class ContextShare:
         The last client terminates the context, and waits until libzmq has closed all connections.
         """
         global _present
-        shared, self._shared = self._shared, None
+        shared = self._shared
+        self._shared = None
         if shared is None:
             return
         with _lock:
@@ -67,4 +68,5 @@ class ContextShare:
 def forget_context() -> None:
     """Forget the parent's context, whose threads do not exist in a forked child."""
     global _lock, _present
-    _lock, _present = threading.Lock(), None
+    _lock = threading.Lock()
+    _present = None

@@ -15,7 +15,8 @@ Context = zmq.Context[Socket]
 LINGER_MS = 200
 SILENT_MAX = 2  # A connection is dropped if it accepts no data for this many election timeouts.
 # The delays before libzmq reconnects. They are short, so that a returning node can take part in the next election.
-RECONNECT_MS, RECONNECT_MAX_MS = 50, 200
+RECONNECT_MS = 50
+RECONNECT_MAX_MS = 200
 
 
 @dataclass(frozen=True)

@@ -50,7 +50,8 @@ class CsvRows:
     """
 
     def __init__(self, data: bytes, name: str, delimiter: str | None) -> None:
-        self._data, self._name = data, name
+        self._data = data
+        self._name = name
         self.empty: set[int] = set()
         self._encoding = "utf-16" if data.startswith(WIDE) else "utf-8"
         self.starts, self.quoted = set[int](), set[int]()
@@ -78,7 +79,8 @@ class CsvRows:
         return io.TextIOWrapper(io.BytesIO(self._data), self._encoding, newline="")
 
     def __iter__(self) -> Iterator[Line]:
-        written, empty = list[str](), list[int]()
+        written = list[str]()
+        empty = list[int]()
 
         def lines() -> Iterator[str]:
             for number, line in enumerate(self._opened(), 1):
@@ -88,7 +90,8 @@ class CsvRows:
                 written.append(line)
                 yield line
 
-        rows, start = csv.reader(lines(), delimiter=self.delimiter, skipinitialspace=self.delimiter != " "), 1
+        rows = csv.reader(lines(), delimiter=self.delimiter, skipinitialspace=self.delimiter != " ")
+        start = 1
         for row in rows:
             cells = [*map(str.strip, row)]
             if '"' in written[0]:
@@ -128,7 +131,8 @@ def _delimiter(text: str) -> str:
     sample = [line for line in sample if not line.startswith("#")] or sample
     if sample and OF_WRITE_TABLE.fullmatch(sample[0]):
         return " "
-    best, most = NOTHING, 0
+    best = NOTHING
+    most = 0
     for delimiter in (*DELIMITERS, "|"):
         widths: list[int] = []
         with suppress(csv.Error):  # Reading the whole file reports the error with its line.
@@ -136,7 +140,8 @@ def _delimiter(text: str) -> str:
         count = max((count for width, count in Counter(widths).items() if width > 1), default=0)
         splits_all = count == len(widths)
         if count > most and (splits_all or (delimiter != "|" and (2 * count >= len(widths) or widths[0] > 1))):
-            best, most = delimiter, count
+            best = delimiter
+            most = count
     # Commas do not separate columns if the file has one column with decimal commas, as in "EUR", "1,08", "1,09".
     if best == "," and "," not in sample[0] and all(is_number(line.strip()) for line in sample[1:-1] or sample[1:]):
         return NOTHING

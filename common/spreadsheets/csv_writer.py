@@ -101,7 +101,8 @@ class Spreadsheet:
 
     def lines(self) -> Iterator[bytes]:
         """Yield the lines of the CSV file in UTF-8, with their line endings."""
-        (first, second, third), read = self._parts, self._rows.read
+        (first, second, third) = self._parts
+        read = self._rows.read
         yield codecs.BOM_UTF8 + self._line(map(str, [*first, *second, *third])) + b"\r\n"
         self._rows.seek(0)
         while head := read(_ROW.size):

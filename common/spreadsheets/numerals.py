@@ -10,7 +10,8 @@ import re
 from decimal import Decimal
 from typing import Final
 
-POINT, COMMA = ".", ","
+POINT = "."
+COMMA = ","
 OTHER: Final = {POINT: COMMA, COMMA: POINT}
 # Swiss spreadsheets separate thousands with an apostrophe; French and Swedish spreadsheets use a space.
 _GAPS: Final = "' "

@@ -24,7 +24,8 @@ SUMMARY: Final = re.compile(
     r"((grand )?totals?|sum|summe|somme|gesamt(summe|ergebnis)?|insgesamt|ergebnis|mean|average|mittelwert):?", re.I
 )
 NAME: Final = re.compile(r"[^\W\d][\w.-]*")
-ZIP, OLD_EXCEL = b"PK\x03\x04", b"\xd0\xcf\x11\xe0"
+ZIP = b"PK\x03\x04"
+OLD_EXCEL = b"\xd0\xcf\x11\xe0"
 
 Cell = tuple[int, int, str]  # A line number, a column index and a string.
 
@@ -67,7 +68,8 @@ class TableFile(NamedTuple):
 
     def decimal_mark(self, cells: Iterable[Cell], hint: str) -> str:
         """Return the decimal separator of the numbers in these cells, or raise InvalidArgument with `hint`."""
-        sure, perhaps = dict[str, Cell](), dict[str, Cell]()
+        sure = dict[str, Cell]()
+        perhaps = dict[str, Cell]()
         for cell in cells:
             if found := mark_in(cell[2]):
                 (sure if found[1] else perhaps).setdefault(found[0], cell)
@@ -85,7 +87,8 @@ class TableFile(NamedTuple):
 
     def check_names(self, places: Iterable[int], hint: str = "") -> None:
         """Raise InvalidArgument if one of these columns has no name or a repeated name, or if the names are numbers."""
-        where, seen = f"{self.name}, line {self.header.number}", set[str]()
+        where = f"{self.name}, line {self.header.number}"
+        seen = set[str]()
         for place in places:
             if not (name := self.header.cells[place]):
                 raise InvalidArgument(f"{where}: column {place + 1} has no name", f"name each column{hint}")
@@ -121,7 +124,9 @@ def table_of(
 
     `hint` is appended to the hints of errors that the right delimiter or header would fix.
     """
-    data, starts, hidden = file.read(BYTES_MAX + 1), set[int](), list[int]()
+    data = file.read(BYTES_MAX + 1)
+    starts = set[int]()
+    hidden = list[int]()
     if len(data) > BYTES_MAX:
         raise InvalidArgument(f"{name} is larger than {BYTES_MAX >> 20} MiB", "split it into several files")
     if data.startswith(OLD_EXCEL):
@@ -133,19 +138,23 @@ def table_of(
         read = read_sheet(data, name, sheet)
         titles, header = _top(name, read.lines, header_line)
         read.fill_merged(header)
-        rows, delimiter, hidden = read.lines, "", [number for number in read.hidden if number > header.number]
+        rows = read.lines
+        delimiter = ""
+        hidden = [number for number in read.hidden if number > header.number]
     elif sheet is not None:
         raise InvalidArgument(f"{name} is not a workbook, so it has no sheet {sheet!r}", "leave out the sheet")
     else:
         rows = text = CsvRows(data, name, delimiter)
         titles, header = _top(name, rows, header_line)
-        delimiter, starts = text.delimiter, text.starts
+        delimiter = text.delimiter
+        starts = text.starts
         header, rows = _aligned(header, text)
     names = [*header.cells]
     if names[0].startswith("#") and names[0][1:].strip().isidentifier():  # numpy.savetxt writes such a header.
         names[0] = names[0][1:].strip()
     used, repeats, comments = _checked(name, header, _below(header, rows), starts, hint)
-    skipped, width = {*repeats, *comments}, len(used)
+    skipped = {*repeats, *comments}
+    width = len(used)
 
     def lines() -> Iterator[Line]:
         for line in _below(header, rows):
@@ -193,10 +202,15 @@ def _checked(
 
     In a single column of words, a row that equals the header is kept, because the name can be one of the words.
     """
-    names, width = header.cells, len(header.cells)
-    unused, known = {place for place in range(width) if not names[place]}, {*names}
-    repeats, comments, shortest = list[int](), list[int](), header
-    has_numbers, has_words = False, width - len(unused) > 1
+    names = header.cells
+    width = len(header.cells)
+    unused = {place for place in range(width) if not names[place]}
+    known = {*names}
+    repeats = list[int]()
+    comments = list[int]()
+    shortest = header
+    has_numbers = False
+    has_words = width - len(unused) > 1
     for line in rows:
         cells = line.cells
         if cells[0] in known and (cells == names or ["", *cells] == names):
@@ -216,7 +230,8 @@ def _checked(
             if unused:
                 unused = {place for place in unused if place >= len(cells) or not cells[place]}
             if not has_words:
-                has_numbers, has_words = True, not all(map(is_number, filter(None, cells)))
+                has_numbers = True
+                has_words = not all(map(is_number, filter(None, cells)))
     used = [place for place in range(width) if place not in unused]
     if not used[-1] < len(shortest.cells) <= width:
         raise InvalidArgument(

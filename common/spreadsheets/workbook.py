@@ -82,7 +82,8 @@ def read_sheet(data: bytes, name: str, sheet: str | None) -> Sheet:
 
 class _Parser(WorkSheetParser):  # type: ignore[misc]
     def __init__(self, sheet: Any) -> None:
-        book, self._sheet = sheet.parent, sheet
+        book = sheet.parent
+        self._sheet = sheet
         super().__init__(
             sheet._get_source(), sheet._shared_strings, True, book.epoch, book._date_formats, book._timedelta_formats
         )
@@ -97,7 +98,8 @@ class _Parser(WorkSheetParser):  # type: ignore[misc]
 
 
 def _read(parser: _Parser, name: str, is_calculated: bool) -> Sheet:
-    rows, hidden = list[tuple[int, dict[int, str]]](), list[int]()
+    rows = list[tuple[int, dict[int, str]]]()
+    hidden = list[int]()
     for number, cells in parser.rows():
         for cell, is_formula in cells:
             if cell.data_type == "e":

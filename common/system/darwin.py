@@ -338,7 +338,8 @@ def peer_pid(connection: socket.socket) -> int | None:
 @contextmanager
 def holding_name(name: str) -> Iterator[bool]:
     # There are no abstract sockets, and a killed process leaves its file behind.
-    path, is_ours = _path_of(name), False
+    path = _path_of(name)
+    is_ours = False
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as marker:
         if not is_name_held(name):
             with suppress(OSError):

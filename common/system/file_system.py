@@ -45,11 +45,14 @@ class FileSystem(NamedTuple):
 
 def file_system_of(folder: Path) -> FileSystem:
     """Return the file system that holds `folder`. If its type is unknown, it counts as local."""
-    folder, found, longest = folder.resolve(), FileSystem(""), 0
+    folder = folder.resolve()
+    found = FileSystem("")
+    longest = 0
     for point, kind, options in system.mounts():
         # A later mount hides an earlier one at the same place.
         if len(point) >= longest and folder.is_relative_to(point):
-            found, longest = FileSystem(kind, frozenset(options.split(","))), len(point)
+            found = FileSystem(kind, frozenset(options.split(",")))
+            longest = len(point)
     return found
 
 

@@ -445,7 +445,8 @@ class Traffic:
 
     def __init__(self) -> None:
         self._epoll = select.epoll()
-        self.fileno, self.close = self._epoll.fileno, self._epoll.close
+        self.fileno = self._epoll.fileno
+        self.close = self._epoll.close
 
     def watch(self, descriptor: int) -> None:
         """Watch a connection until it is closed. Raises OSError."""

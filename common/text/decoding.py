@@ -116,7 +116,8 @@ def _parts(file: BinaryIO, name: str) -> Iterator[bytes]:
 def _joined(parts: Iterator[bytes], name: str, size_max: int) -> Iterator[bytes]:
     """Join `parts` into lines. Raises TooLarge if a line would have more than `size_max` bytes."""
     begun: list[bytes] = []
-    number, size = 1, 0
+    number = 1
+    size = 0
     for part in parts:
         size += len(part)
         if size > size_max + len(MARK + b"\r\n"):
@@ -128,9 +129,11 @@ def _joined(parts: Iterator[bytes], name: str, size_max: int) -> Iterator[bytes]
             begun.append(part)
             continue
         if begun:
-            part, begun = b"".join([*begun, part]), []
+            part = b"".join([*begun, part])
+            begun = []
         yield part
-        number, size = number + 1, 0
+        number = number + 1
+        size = 0
     if size:
         yield b"".join(begun)
 

@@ -125,7 +125,8 @@ def _read(text: object, name: str) -> Endpoint:
         raise InvalidArgument(f"{name} is {text!r:.80}", f'give an endpoint, such as "{EXAMPLE}"')
     scheme, separator, rest = text.strip().partition("://")
     if not separator:
-        scheme, rest = "tcp", text.strip()
+        scheme = "tcp"
+        rest = text.strip()
     if scheme.lower() == "ipc":
         return _at_path(text, name, rest)
     if scheme.lower() != "tcp":

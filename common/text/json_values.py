@@ -75,7 +75,9 @@ def with_string_keys(items: Mapping[Any, Any], name_of: Callable[[Any], str] = s
     found = {name_of(key): item for key, item in items.items()}
     if len(found) == len(items):
         return found
-    taken, found, numbers = set(found), {}, dict[str, int]()
+    taken = set(found)
+    found = {}
+    numbers = dict[str, int]()
     for key, item in items.items():
         name = base = name_of(key)
         if name in found or (not isinstance(key, str) and name in items):
@@ -110,7 +112,8 @@ def _with_dates(array: Any) -> Any:
         for name, part in parts.items():
             array[name] = part
     elif array.dtype.kind == "M" and numpy.datetime_data(array.dtype)[0] in ("ns", "ps", "fs", "as"):
-        rounded, is_gap = array.astype("M8[us]"), numpy.isnat(numpy.ma.getdata(array))
+        rounded = array.astype("M8[us]")
+        is_gap = numpy.isnat(numpy.ma.getdata(array))
         if numpy.all((rounded == array) | is_gap | numpy.ma.getmaskarray(array)):
             return rounded
         array = array.astype(str).astype(object)

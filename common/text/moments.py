@@ -118,7 +118,8 @@ def _why_no_time(text: str) -> str:
 
 
 def _since_1970(text: str, is_past: bool) -> datetime:
-    number, meant = float(text), ""
+    number = float(text)
+    meant = ""
     for form, right in _MEANT.items():
         try:
             at = datetime.strptime(text, form)
@@ -152,7 +153,8 @@ def _at_time_of_day(found: re.Match[str], now: datetime, is_past: bool) -> datet
 
 def _clock(found: re.Match[str]) -> tuple[int, int, int]:
     """Return the (hour, minute, second) of a matched time of day."""
-    hour, half = int(found["hour"]), (found["half"] or "").lower()
+    hour = int(found["hour"])
+    half = (found["half"] or "").lower()
     if half:
         if not 1 <= hour <= 12:
             raise ValueError("hours go from 1 to 12 with am and pm")
@@ -164,7 +166,9 @@ def _clock(found: re.Match[str]) -> tuple[int, int, int]:
 
 def _at_time_on_date(found: re.Match[str], now: datetime) -> datetime:
     """Parse a date and time that is not strict ISO 8601, such as "2030-1-31 8:00" or "2030-01-31 at 6pm"."""
-    year, month, day = int(found["year"]), int(found["month"]), int(found["date"])
+    year = int(found["year"])
+    month = int(found["month"])
+    day = int(found["date"])
     hour, minute, second = (0, 0, 0) if found["hour"] is None else _clock(found)
     zone = _zone(found["zone"]) if found["zone"] else now.tzinfo
     return datetime(year, month, day, hour, minute, second, tzinfo=zone)

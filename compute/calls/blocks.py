@@ -37,11 +37,14 @@ def run_block(
 
     An item is a tuple of immutable arguments for `function`, or else something that `load` turns into a call.
     """
-    running, generation = running_call(), forks.generation()
+    running = running_call()
+    generation = forks.generation()
     assert running is not None
     assert running.origin.pack_error is not None
     values: list[Any] = []
-    packed, errors, size = dict[int, bytes](), dict[int, bytes](), 0
+    packed = dict[int, bytes]()
+    errors = dict[int, bytes]()
+    size = 0
     for running.call, item in enumerate(items):
         try:
             if function is not None and type(item) is tuple:
@@ -64,7 +67,8 @@ def run_block(
                     raise
                 break
             encoder.note(error)
-            value, job = None, running.metadata[0]
+            value = None
+            job = running.metadata[0]
             errors[running.call] = running.origin.pack_error(error, job, running.headers[TASK])
             garbage.clear_frames()
         values.append(value)

@@ -49,7 +49,8 @@ class CallLoader:
 
     def load_batch(self, jobs: list[dict[str, Any]], spare: tuple[Running, bytes] | None = None) -> LoadedCall:
         """Load calls of one MPI batch task. A rank without jobs takes the function from the `spare` job."""
-        running, calls = running_call(), list[LoadedCall]()
+        running = running_call()
+        calls = list[LoadedCall]()
         assert running is not None
         assert spare is not None
         each = [(Running(running.origin, (it,)), fields) for it, fields in zip(running.metadata, jobs, strict=True)]
@@ -59,7 +60,8 @@ class CallLoader:
         for job, fields in each:
             with job:
                 calls.append(self._load(fields))
-        first, arguments = calls[0], [call.args[0][0] for call in calls[: len(jobs)]]
+        first = calls[0]
+        arguments = [call.args[0][0] for call in calls[: len(jobs)]]
         finals = [call.is_final() for call in calls]
         return LoadedCall(first.function, (arguments,), {}, encoder_of_calls(True), True, is_batch=True, finals=finals)
 
@@ -101,7 +103,9 @@ def named_loader(find: Callable[[str], Callable[..., Any]]) -> Callable[..., Loa
             if package:
                 mark_refusal(error, FUNCTION, [package])
             raise
-        running, encoder, kwargs = running_call(), encoder_of_calls(False), kwargs or {}
+        running = running_call()
+        encoder = encoder_of_calls(False)
+        kwargs = kwargs or {}
         if running is not None and REUSE in running.headers:
             from .reuse_check import mark_other_code  # imported here because few pools need it
 
@@ -156,7 +160,9 @@ def _unpickle(load: Callable[[], tuple[Any, Any, Any]], final: bool, pickled_res
     if (running := running_call()) is not None and AS_TASK in running.headers:
         call.is_task = True
         if running.headers[AS_TASK] and not args:  # This is one job of a batch task, and not a direct call.
-            call.args, call.kwargs, call.is_one = ([kwargs],), {}, True
+            call.args = ([kwargs],)
+            call.kwargs = {}
+            call.is_one = True
     return call
 
 
@@ -177,7 +183,8 @@ def _unpickle_block(pickled_results: bool, function: Any, arguments: Any, namesp
 def _is_unchanging(function: Any) -> bool:
     """Return whether a call cannot change an unpickled function, so that the next call need not unpickle it again."""
     if type(function) is partial:
-        inner, held = function.func, [*function.args, *function.keywords.values()]
+        inner = function.func
+        held = [*function.args, *function.keywords.values()]
         return _IMMUTABLE.issuperset(map(type, held)) and _is_unchanging(inner)
     if type(function) is FunctionType:
         held = [*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()]

@@ -50,7 +50,8 @@ class RecordedCall:
     __slots__ = ("_recorder", "_recording", "_running")
 
     def __init__(self, recorder: Recorder, running: Running, key: str) -> None:
-        self._recorder, self._running = recorder, running
+        self._recorder = recorder
+        self._running = running
         self._recording = self._recorder.open(key)
 
     def close(self) -> None:
@@ -59,11 +60,13 @@ class RecordedCall:
 
     def begin(self, function: Any, arguments: Sequence[Any], package: str = "") -> None:
         """Note the user's function and its arguments. `package` is the package of a task."""
-        recorder, running = self._recorder, self._running
+        recorder = self._recorder
+        running = self._running
         if package:
             task_packages.add(package)
         if not recorder.project and (entered := programs.entered) is not None:
-            recorder.project, recorder.is_portable = entered.bundle.directory, entered.bundle.is_isolated
+            recorder.project = entered.bundle.directory
+            recorder.is_portable = entered.bundle.is_isolated
         recorder.begin(self._recording, (function, programs.initializer), arguments)
         running.record_so_far = self._record_so_far
         if True in map(_MAY_HAVE_SAVED, running.metadata):
@@ -75,7 +78,8 @@ class RecordedCall:
         self._mark([f"{DRAWN}{package} {when}" for package, when in drawn])
 
     def _note_doubts(self) -> None:
-        footprint, running = self._recording.footprint, self._running
+        footprint = self._recording.footprint
+        running = self._running
         asks_for_size = footprint is not None and (VARIABLE, JOB_SIZE) in footprint.inputs
         if asks_for_size and JOB_SIZE_WARNING not in running.doubts and is_in_batch_job():
             running.doubts += (JOB_SIZE_WARNING,)

@@ -30,7 +30,8 @@ class Output:
     """
 
     def __init__(self, log: Callable[[str], None], keeps_all: bool) -> None:
-        self._log, self._keeps_all = log, keeps_all
+        self._log = log
+        self._keeps_all = keeps_all
         self._first = self._last = self._line = b""
         self._size = 0
         self._file: IO[bytes] | None = None
@@ -48,7 +49,8 @@ class Output:
         end = max(self._line.rfind(b"\n"), self._line.rfind(b"\r")) + 1  # progress bars use only \r
         if not data or len(self._line) - end > LINE_MAX:
             end = len(self._line)
-        lines, self._line = self._line[:end], self._line[end:]
+        lines = self._line[:end]
+        self._line = self._line[end:]
         if lines:
             self._log(lines.decode(errors="replace"))
 
@@ -87,7 +89,8 @@ class Output:
         blocks: Any = [self._first + self._last] if self._file is None else _Blocks(self._file, self._size)
         with suppress(PenstockError):
             connection = origin.connected(min(PATIENCE_S, max(0.1, end_s - time.monotonic())))._connection
-            head, value = b"\x92" + pack(check_of(self.text)), None
+            head = b"\x92" + pack(check_of(self.text))
+            value = None
             try:
                 if not self._lost and self._size < min(SAVED_BYTES, least_spread(connection)) - len(head) - 5:
                     value = head + pack(b"".join(blocks))

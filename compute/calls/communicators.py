@@ -35,7 +35,8 @@ def warn_of_communicators(running: Running, comm: Any, function: Any, arguments:
 
 
 def _holds_communicator(value: object) -> bool:
-    comm, level = sys.modules["mpi4py.MPI"].Comm, [value]
+    comm = sys.modules["mpi4py.MPI"].Comm
+    level = [value]
     for _ in range(LEVELS):
         found = {id(it): it for it in level if not issubclass(type(it), (type, ModuleType, FunctionType, comm))}
         level = gc.get_referents(*found.values())[:SEARCHED_MAX]

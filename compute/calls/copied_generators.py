@@ -34,7 +34,8 @@ class CopiedGenerators:
         from ...capture.objects.generators import SETTING_STATE
         from ...capture.state.seeds import digest_of_generators
 
-        found, began_s = Watched(), time.monotonic()
+        found = Watched()
+        began_s = time.monotonic()
         for module in (own := {"__main__", *modules.frozen}):
             namespace = modules.attributes_of(sys.modules.get(module)).copy()
             for name, value in [*namespace.items()]:

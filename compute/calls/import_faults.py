@@ -35,12 +35,14 @@ def other_module(name: str) -> InvalidArgument | None:
 
     The standard library comes first on the path, because other libraries depend on it.
     """
-    path, top = Path(*name.split(".")), name.partition(".")[0]
+    path = Path(*name.split("."))
+    top = name.partition(".")[0]
     ours = next((each for each in (path.with_suffix(".py"), path / "__init__.py") if each.is_file()), None)
     loaded = sys.modules.get(name) or sys.modules.get(top)
     if ours is None or loaded is None:
         return None
-    file, directories = getattr(loaded, "__file__", None), getattr(loaded, "__path__", ())
+    file = getattr(loaded, "__file__", None)
+    directories = getattr(loaded, "__path__", ())
     if any(Path(each).resolve() == Path(top).resolve() for each in directories) or (file and ours.samefile(file)):
         return None
     is_pythons = file is None or (file.startswith(sysconfig.get_path("stdlib")) and "-packages" not in file)

@@ -65,7 +65,9 @@ def download(
 
     A download from the broker first calls `announce` with the size of the value, or with 0 if that is unknown.
     """
-    connection, id, found = origin.client._connection, f"{reference.user}/{name}", sha256()
+    connection = origin.client._connection
+    id = f"{reference.user}/{name}"
+    found = sha256()
     if (path := _path_of(origin, reference, name)) is not None:
         write(Path(path).read_bytes())
         return

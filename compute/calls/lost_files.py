@@ -30,7 +30,9 @@ class LostFiles:
             return
         if (reference := reference_in(running.headers)) is None or reference.program in self._warned:
             return
-        directories, files, self._clean = dict[str, int](), dict[str, int](), {}
+        directories = dict[str, int]()
+        files = dict[str, int]()
+        self._clean = {}
         for directory, inner, names in os.walk(self._tree):
             inner[:] = [name for name in inner if name != "__pycache__"]
             directories[directory] = _changed_ns(directory)

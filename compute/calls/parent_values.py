@@ -53,7 +53,8 @@ class ParentValues:
             raise InvalidArgument(f"the pool cannot read the result of a parent: {error.message}", error.hint) from None
 
     def _jobs(self, reference: ParentValue) -> Iterator[Job]:
-        first, count = self._starts[-1] + reference.place, 1 if reference.number is None else reference.number
+        first = self._starts[-1] + reference.place
+        count = 1 if reference.number is None else reference.number
         if count and not 0 <= first <= self._starts[-1] - count:
             raise InvalidArgument(f"an argument is {reference}, but the job lacks that parent", "submit the job again")
         for place in range(first, first + count):
@@ -94,7 +95,8 @@ def _outcomes(queue: str, offsets: list[int]) -> Steps[list[JobOutcome]]:
     if len(offsets) <= FEW:
         yield AllOf(requests := [Request("job_result", {"queue": queue, "offset": at}) for at in offsets])
         return [JobOutcome.from_answer(queue, *each) for each in zip(offsets, requests, strict=True)]
-    reading, found = ArrayReading(queue, spans_of(offsets), Deadline(None)), list[JobOutcome]()
+    reading = ArrayReading(queue, spans_of(offsets), Deadline(None))
+    found = list[JobOutcome]()
     reading.keeps_stubs = True
     while not reading.over:
         found += yield from reading.more()
@@ -129,7 +131,8 @@ def for_task(
     arguments: Mapping[str, Any], headers: Headers, signature: Signature | None, origin: JobOrigin | None
 ) -> dict[str, Any]:
     """Return the arguments of a task that refer to its parents, with the results in place of the references."""
-    parents, found = _parents_of(arguments, headers, False, origin), {}
+    parents = _parents_of(arguments, headers, False, origin)
+    found = {}
     for name, value in arguments.items():
         if contains(value, ParentValue):
             is_rebuilt = signature is not None and signature.conversion_of(name) is not None
@@ -138,7 +141,8 @@ def for_task(
 
 
 def _parents_of(value: Any, headers: Headers, may_unpickle: bool, origin: JobOrigin | None = None) -> ParentValues:
-    running, references = running_call(), dict[int, ParentValue]()
+    running = running_call()
+    references = dict[int, ParentValue]()
     origin = origin if running is None else running.origin
     assert origin is not None
     replaced(value, ParentValue, lambda reference: references.setdefault(id(reference), reference))

@@ -58,7 +58,9 @@ class ProgramStates:
         elif "values" in (described := self._description(header, lambda: self._fetch(digest))):
             self._receiver = self._receiver or Receiver(space, lambda name: self._fetch(name), directory)
             if "seeded" in described and (described["reuses"] or is_on_ranks()):
-                self._draws, self._seeded, self._watched_s = self._draws or Draws(), described["seeded"], {}
+                self._draws = self._draws or Draws()
+                self._seeded = described["seeded"]
+                self._watched_s = {}
                 self._draws.begin()
             self._receiver.take(described)
             if self._draws is not None:
@@ -72,7 +74,8 @@ class ProgramStates:
     def watch_draws(self, running: Running, name: str, has_initializer: bool) -> Callable[[], list[tuple[str, int]]]:
         """Return a function to call after the running call. It returns the result of `Draws.unseeded`, and may warn."""
         # A call that continues from a checkpoint may restore the state of a generator instead of seeding it.
-        draws, now_s = None if any(it.may_have_saved for it in running.metadata) else self._draws, time.monotonic()
+        draws = None if any(it.may_have_saved for it in running.metadata) else self._draws
+        now_s = time.monotonic()
         if draws is None or now_s < self._watched_s.get(name, 0) + WATCH_S:
             return list
         self._watched_s[name] = now_s

@@ -90,7 +90,8 @@ class Programs:
             self._met.clear()
         self._met.add(header)
         if self.entered is not None:
-            self._libraries, self._modules = dict(self.entered.bundle.libraries), 0
+            self._libraries = dict(self.entered.bundle.libraries)
+            self._modules = 0
         elif (reference := reference_in(running.headers)) is not None:
             _compare_files(running, reference, module)
 
@@ -138,9 +139,11 @@ class Programs:
         """
         running = running_call()
         assert running is not None
-        space, self.latest = self._namespace(namespace), namespace
+        space = self._namespace(namespace)
+        self.latest = namespace
         fetch = partial(self._fetch, running)
-        header, state = running.headers.get(BUNDLE), running.headers.get(STATE)
+        header = running.headers.get(BUNDLE)
+        state = running.headers.get(STATE)
         if state != self._state and type(state) is str and self.entered is not None and self.entered.bundle.only_for:
             self._failures = self._states.take(running, state, space, fetch, self.entered.keep_state)
             self._state = state

@@ -95,7 +95,8 @@ class PicklingEncoder(Encoder):
     is_pickled = True
 
     def pack(self, result: Any, record: bytes = b"") -> bytes | InPieces:
-        pieces, trailer = _pickled_result(result), b""
+        pieces = _pickled_result(result)
+        trailer = b""
         if record:
             from ...capture.inputs.record import with_trailer  # Only a process that records has imported this module.
 
@@ -125,12 +126,14 @@ def sendable(data: bytes | InPieces, origin: JobOrigin, job: JobMetadata) -> byt
     """Return a packed result in its inline form, or store it and return its stub. Raises ResultError."""
     buffers, head, tail = data if isinstance(data, InPieces) else InPieces([data])
     size = len(head) + sum(map(len, buffers)) + len(tail)
-    limit, setting = origin.result_max, "max_message"
+    limit = origin.result_max
+    setting = "max_message"
     try:
         if size > origin.inline_max and (ref := origin.store(job, buffers, size <= limit)):
             return pack_stub([head, ref, tail])
     except TooLarge:
-        limit, setting = origin.client._connection.session.max_body, "max_value, which follows a lowered max_message"
+        limit = origin.client._connection.session.max_body
+        setting = "max_value, which follows a lowered max_message"
     except StorageFull as error:
         raise ResultError(f"{DID_RUN}: {error}") from None
     if size > limit:

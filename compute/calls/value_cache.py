@@ -61,7 +61,8 @@ class ValueCache(NamedTuple):
             return buffer
 
     def _open(self, name: str, is_shared: bool) -> Any:
-        single, shared = self.directory / name, self.directory / (name + SHARED)
+        single = self.directory / name
+        shared = self.directory / (name + SHARED)
         with suppress(FileNotFoundError):
             if not is_shared:
                 return private_buffer(single, is_shared=True)
@@ -75,7 +76,8 @@ class ValueCache(NamedTuple):
         room = shutil.disk_usage(self.directory).free + sum(each[1] for each in others) - SPARE_BYTES - size
         if room < 0:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), str(self.directory))
-        left, oldest_s = min(CACHE_BYTES, room // DISK_SHARE), time.time() - UNUSED_S
+        left = min(CACHE_BYTES, room // DISK_SHARE)
+        oldest_s = time.time() - UNUSED_S
         for used_s, length, path in sorted(others, key=lambda each: (each[2].suffix != SHARED, -each[0])):
             left = left if path.suffix == SHARED else min(left, SINGLE_BYTES)
             if length <= left and used_s >= oldest_s:
@@ -85,7 +87,8 @@ class ValueCache(NamedTuple):
 
     def _others(self) -> list[tuple[float, int, Path]]:
         """Return the time of the last use, the size and the path of each value that this job does not need."""
-        found, directories = [], {self.directory}
+        found = []
+        directories = {self.directory}
         with suppress(FileNotFoundError):  # Other processes delete files and directories at the same time.
             directories.update(Path(self.pool_directory).glob("bundles*/*/values") if self.pool_directory else ())
         for directory in directories:

@@ -53,8 +53,12 @@ def entered(bundle: Bundle, digest: str, is_current: bool) -> Iterator[None]:
 def _restoring(tops: set[str]) -> Iterator[None]:
     """Undo what entering a bundle changes. `tops` has the top-level modules that the bundle replaces."""
     lists: list[list[Any]] = [sys.path, sys.meta_path, sys.argv, hooks.registered]
-    copies, directory, level = [*map(list, lists)], os.getcwd(), logging.getLogger().level
-    variables, frozen, state = dict(os.environ), dict(modules.frozen), dict(vars(programs))
+    copies = [*map(list, lists)]
+    directory = os.getcwd()
+    level = logging.getLogger().level
+    variables = dict(os.environ)
+    frozen = dict(modules.frozen)
+    state = dict(vars(programs))
     replaced = {name: module for name, module in sys.modules.items() if name.partition(".")[0] in tops}
     vars(programs).update(vars(type(programs)()))
     try:

@@ -106,7 +106,8 @@ def prepared(
                 f"job {job.id} runs code that {user} has chosen, and that code could do anything in your name",
                 "if you trust that user, write job.run_here(trust=True), or penstock job debug --trust",
             )
-    origin, reference = _Origin(job), reference_in(headers) if pool_option(name) else None
+    origin = _Origin(job)
+    reference = reference_in(headers) if pool_option(name) else None
     metadata = JobMetadata(job.queue, job.offset, max(1, info["attempt"]), headers, 0, info["submitted_ms"] / 1000)
     with ExitStack() as stack:
         bundle = None

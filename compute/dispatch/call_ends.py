@@ -52,12 +52,15 @@ class CallEnds:
 
     def __init__(self, jobs: PoolJobs) -> None:
         self._jobs = jobs
-        self._scheduler, self._in_flight = jobs.scheduler, jobs.in_flight
+        self._scheduler = jobs.scheduler
+        self._in_flight = jobs.in_flight
         self._logged_s = -math.inf
 
     def report(self, end: CallEnd) -> None:
         """Charge a call, and settle or requeue its jobs. Unless the call has returned, its chunk leaves its ranks."""
-        chunk, sizer, seconds = end.chunk, self._find_sizer(end), end.seconds
+        chunk = end.chunk
+        sizer = self._find_sizer(end)
+        seconds = end.seconds
         if end.how is not How.RETURNED:  # This includes the wait for a new process, which failures make necessary.
             seconds = max(seconds, self._scheduler.uncounted_s(chunk.chunk, self._jobs.clock.now_s()))
         self._charge(chunk, end.size, seconds / (1 + len(end.earlier)))
@@ -104,7 +107,8 @@ class CallEnds:
         self._jobs.settlement.settle(messages, results, faults, 0)
 
     def _charge(self, chunk: Assignment, count: int, seconds: float) -> None:
-        now_s, work_s = self._jobs.clock.now_s(), seconds * len(chunk.ranks)
+        now_s = self._jobs.clock.now_s()
+        work_s = seconds * len(chunk.ranks)
         queue = self._in_flight.group(chunk.batch).queue
         self._jobs.shares.add(queue, count, work_s, now_s)
         self._jobs.next_lease.ended(queue, work_s / count)
@@ -120,11 +124,14 @@ class CallEnds:
     def _describe_size(self, end: CallEnd, sizer: BatchSizer | None) -> Sizing:
         if sizer is None:
             return Sizing()
-        each, is_on_mpi = end.jobs_each, self._scheduler.is_on_mpi(end.chunk.chunk)
+        each = end.jobs_each
+        is_on_mpi = self._scheduler.is_on_mpi(end.chunk.chunk)
         return Sizing(sizer.is_grown(each), each <= sizer.ceiling.proven, sizer.shortest_s, is_on_mpi)
 
     def _accept(self, end: CallEnd, sizer: BatchSizer | None) -> None:
-        chunk, faults, group = end.chunk, end.faults, self._in_flight.group(end.chunk.batch)
+        chunk = end.chunk
+        faults = end.faults
+        group = self._in_flight.group(end.chunk.batch)
         if len(faults) < end.size:
             self._jobs.renewals.note_success(group)
         if not faults:
@@ -142,7 +149,8 @@ class CallEnds:
         self._settle(end, end.seconds, end.results, faults)
 
     def _fail(self, end: CallEnd, seconds: float) -> None:
-        (fault,), chunk = end.faults, end.chunk
+        (fault,) = end.faults
+        chunk = end.chunk
         is_culprit = bool(self._in_flight.group(chunk.batch).batch_max) and not fault.interrupted
         faults = [fault._replace(place=end.first + at, is_culprit=is_culprit) for at in range(end.size)]
         self._settle(end, seconds, [None] * end.size, faults)
@@ -169,12 +177,14 @@ class CallEnds:
                 self._jobs.culprits.add(messages[fault.place - end.first])
         if undealt and not faults:  # In their order of delivery, the jobs form few ranges.
             by_job = dict(zip(map(id, messages), results, strict=True))
-            messages, results = undealt, [by_job[id(message)] for message in undealt]
+            messages = undealt
+            results = [by_job[id(message)] for message in undealt]
         self._jobs.settlement.settle(messages, results, faults, end.first)
 
     def _choose_spared(self, end: CallEnd, faults: Sequence[Fault]) -> list[int]:
         """Return the indexes of the last attempts whose failures do not count, because they have shared a call."""
-        group, is_cancelled = self._in_flight.group(end.chunk.batch), self._jobs.settlement.cancelled.holds
+        group = self._in_flight.group(end.chunk.batch)
+        is_cancelled = self._jobs.settlement.cancelled.holds
         if end.chunk.is_alone:
             return []
         if end.how is How.RETURNED:
@@ -186,7 +196,9 @@ class CallEnds:
         self, end: CallEnd, spared: list[int], seconds: float, results: Sequence[bytes | None], faults: Sequence[Fault]
     ) -> None:
         """Let the jobs at the indexes `spared` run again in halves, and settle the other jobs of the call."""
-        chunk, batch, in_flight = end.chunk.chunk, end.chunk.batch, self._in_flight
+        chunk = end.chunk.chunk
+        batch = end.chunk.batch
+        in_flight = self._in_flight
         group = in_flight.group(batch)
         again = group._replace(messages=[in_flight.settle(batch, place, 1)[0] for place in spared])
         self._scheduler.search_among(chunk, in_flight.add(again), len(spared))

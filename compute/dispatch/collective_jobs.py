@@ -64,7 +64,8 @@ class CollectiveJobs(MpiStrategy):
 
     def _end(self, job: _Job) -> None:
         """Report the outcome of a job after all of its ranks have replied."""
-        (_, _, batch, first, *_), fault = job.assignment, job.fault
+        (_, _, batch, first, *_) = job.assignment
+        fault = job.fault
         self._jobs.spans.end(batch, first, fault)
         if fault is None:
             self._ends.report(self._describe_end(job, How.RETURNED, [])._replace(results=[job.result]))

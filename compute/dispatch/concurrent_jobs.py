@@ -79,13 +79,15 @@ class ConcurrentJobs(DispatchStrategy):
             self._jobs.workers.restart(frame.rank)
             others = [place for place, job in enumerate(ended) if not job.stuck_s]
             faults = [each._replace(place=others.index(each.place)) for each in faults if each.place in others]
-            ended, results = [ended[place] for place in others], [results[place] for place in others]
+            ended = [ended[place] for place in others]
+            results = [results[place] for place in others]
         if ended:
             self._ends.report_concurrent(ended, results, faults)
 
     def note_doubts(self, frame: Frame) -> None:
         """Note the tasks whose last attempts a process refuses, and take back the jobs that it has just refused."""
-        doubts, tasks = self._jobs.scheduler.doubts, unpack(frame.payload)
+        doubts = self._jobs.scheduler.doubts
+        tasks = unpack(frame.payload)
         if frame.chunk:
             doubts.setdefault(frame.rank, Doubt(self._jobs.in_flight.group(frame.batch)._replace(messages=())))
             self._jobs.scheduler.cut(frame.chunk, frame.first)
@@ -114,7 +116,8 @@ class ConcurrentJobs(DispatchStrategy):
                 left = [(each.assignment, span) for each in chunks if each.rank == rank for span in each.left]
                 self._accused[rank] = process, left
             self._jobs.workers.kill(rank, process, "Timeout", over_time(limit_s))
-        known, self._long = self._long, {each.assignment.chunk for each in chunks if now_s - each.since_s >= long_s}
+        known = self._long
+        self._long = {each.assignment.chunk for each in chunks if now_s - each.since_s >= long_s}
         together: Counter[int] = Counter()
         for each in chunks:
             together[each.rank] += sum(size for _, size in each.left)
@@ -138,7 +141,8 @@ class ConcurrentJobs(DispatchStrategy):
 
         If it was running several jobs, none of them fails. They run again in halves until the crashing job is found.
         """
-        running, scheduler = death.running, self._jobs.scheduler
+        running = death.running
+        scheduler = self._jobs.scheduler
         if stuck := self._stuck.pop(death.rank, None):
             for job, timeout in stuck:
                 (fault,) = self._jobs.in_flight.take_failures(job.batch, job.place, 1) or [timeout]

@@ -26,7 +26,8 @@ from .in_flight import Group
 
 DOUBTED_CALLS: Final = 3
 DRAIN_MIN_S: Final = 1.0
-PROBE_MIN_MS, PROBE_MAX_MS = 50, 1000
+PROBE_MIN_MS = 50
+PROBE_MAX_MS = 1000
 
 
 @dataclass(slots=True)
@@ -52,7 +53,9 @@ class Doubt:
         self.calls += 1
         self.longest_s = max(self.longest_s, seconds)
         if has_succeeded and task in self.tasks:
-            self.calls, self.probe_ms, self.interval_ms = 0, 0, PROBE_MIN_MS
+            self.calls = 0
+            self.probe_ms = 0
+            self.interval_ms = PROBE_MIN_MS
 
     def note_start(self, task: str, now_ms: int) -> None:
         if self.is_probing(task):

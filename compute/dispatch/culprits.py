@@ -48,7 +48,9 @@ class Culprits:
         metadata = self._source.metadata_of(group.messages)
         if not any(failures for *_, failures in metadata.spans):
             return [group]
-        single, shared, others = [], [], []
+        single = []
+        shared = []
+        others = []
         for message, job in zip(group.messages, metadata.each(), strict=True):
             known = self._earlier if job.offset in last else self._latest
             if job.failures and (job.queue, job.offset) in known:
@@ -65,7 +67,8 @@ class Culprits:
 
         While a process `is_probing`, all retries are treated as last attempts.
         """
-        last, only = self._source.find_last_retries(group.messages), self._source.find_only_attempts(group.messages)
+        last = self._source.find_last_retries(group.messages)
+        only = self._source.find_only_attempts(group.messages)
         if not (last or only or is_probing):
             return [group]
         jobs = self._source.metadata_of(group.messages).each()

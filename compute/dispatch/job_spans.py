@@ -61,16 +61,17 @@ class JobSpans:
 
         Call this before the jobs are removed from `InFlightJobs`.
         """
-        for ranks, batch, first, size, since_s, _ in calls if self._tracing is not None else ():
-            span = self._begun.pop((batch, first), None)
-            if span is None:
-                assert self._tracing is not None
-                messages = self._in_flight.group(batch).messages[first : first + size]
-                began_ns = 1000 * self._clock.wall_us(since_s)
-                span = self._tracing.begin([*self._source.metadata_of(messages).each()], ranks[0], began_ns)
-            if span is not None:
-                _fail(span, error)
-                span.end()
+        if self._tracing is not None:
+            for ranks, batch, first, size, since_s, _ in calls:
+                span = self._begun.pop((batch, first), None)
+                if span is None:
+                    assert self._tracing is not None
+                    messages = self._in_flight.group(batch).messages[first : first + size]
+                    began_ns = 1000 * self._clock.wall_us(since_s)
+                    span = self._tracing.begin([*self._source.metadata_of(messages).each()], ranks[0], began_ns)
+                if span is not None:
+                    _fail(span, error)
+                    span.end()
 
 
 def _fail(span: ProcessSpan, error: bytes) -> None:

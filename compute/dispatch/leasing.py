@@ -17,7 +17,8 @@ IN_HAND_MAX = 4 * TAKE_MAX  # The maximum number of jobs that a pool holds.
 IN_HAND_BYTES_MAX = 64 << 20  # Limits the memory for held jobs. Above it, the pool holds only one job per rank.
 # After a lease of so few jobs that are expected to take no time, the pool asks for more only when they have finished or
 # after BRIEF_S. An earlier request would delay their results, in the pool and in the broker.
-FEW_JOBS, BRIEF_S = 2, 0.003
+FEW_JOBS = 2
+BRIEF_S = 0.003
 HALF_LIFE_S = 600.0
 RECENT_S = 30.0  # A queue counts as having work for this long after its latest job.
 FIRST_S = 1.0  # The assumed run time of a job until the first job from its queue has finished.
@@ -141,7 +142,8 @@ class NextLease:
     def note_lease(self, queue: str, order: Sequence[str], has_more: bool) -> None:
         """Note that a request for the queues in `order` has brought jobs of `queue`."""
         self._chances.subtract(takewhile(queue.__ne__, order))
-        self._chances[queue], self._last = CHANCES if has_more else 0, queue
+        self._chances[queue] = CHANCES if has_more else 0
+        self._last = queue
         if self.untried:
             self.untried = {each for each in self.untried if each != queue and self._chances[each] > 0}
 
@@ -162,7 +164,8 @@ class NextLease:
         `held` counts the pool's jobs by queue.
         """
         held_s = sum(count * min(self._seconds_each.get(each, FIRST_S), AHEAD_S) for each, count in held.items())
-        ahead_s, each_s = AHEAD_S * ranks, max(self._seconds_each.get(queue, FIRST_S), 1e-9)
+        ahead_s = AHEAD_S * ranks
+        each_s = max(self._seconds_each.get(queue, FIRST_S), 1e-9)
         return int(max(0.0, ahead_s - held_s) / each_s), int(ahead_s / each_s)
 
 

@@ -44,7 +44,8 @@ class MpiRules:
 
         Return () if no running batch is suitable.
         """
-        seconds_each, shape = self._times.lately_s(jobs.kind), jobs.shape
+        seconds_each = self._times.lately_s(jobs.kind)
+        shape = jobs.shape
         if not shape.is_batch or seconds_each is None:
             return ()
         if seconds_each * shape.jobs >= CHUNK_SECONDS or self._waiting.count_of(jobs.kind) < shape.jobs:

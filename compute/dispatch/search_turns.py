@@ -57,7 +57,8 @@ class SearchTurns:
 
     def pause(self, standing_of: Callable[[Waiting], Standing], now_ms: int) -> None:
         """Put the waiting jobs in order, and set them aside from the first suspects on."""
-        self.is_due, self._until_ms = False, now_ms + ANSWER_MS
+        self.is_due = False
+        self._until_ms = now_ms + ANSWER_MS
         standings = {jobs: standing_of(jobs) for jobs in self._waiting.take_all()}
 
         def place(jobs: Waiting) -> tuple[tuple[int, int], bool]:
@@ -74,7 +75,8 @@ class SearchTurns:
 
     def end_pause(self) -> None:
         """Let the search continue, because the broker has nothing that outranks it."""
-        self._gives_way, self._until_ms = False, 0
+        self._gives_way = False
+        self._until_ms = 0
 
     def resume_if_due(self, now_ms: int) -> bool:
         """Bring the jobs back if their pause is over, and return whether it was."""

@@ -33,7 +33,9 @@ def series_of(table: TableFile) -> tuple[TableFile, list[int]]:
     """Return the table in the order of time, and the indexes of its numeric columns. Raises InvalidArgument."""
     lines = [*table.lines]
     table = table._replace(lines=lines[:-1] if len(lines) > 1 and is_summary(lines[-1]) else lines)
-    kept, is_ordered, has_index = [], False, _has_index(table)
+    kept = []
+    is_ordered = False
+    has_index = _has_index(table)
     for place, name in enumerate(table.header.cells):
         column = table.column(place)
         dates = [*_dates(column)] if column else []
@@ -72,10 +74,11 @@ def _dates(column: list[str]) -> Iterator[list[Moment]]:
         (YEAR_FIRST, [(0, 1, 2)]), (YEAR_LAST, [(2, 0, 1), (2, 1, 0)]), (PERIOD, [(0, 1)]), (MONTH_FIRST, [(1, 0)]),
     ):  # fmt: skip
         found = [match.groups() for match in map(pattern.fullmatch, column) if match]
-        for order in orders if len(found) == len(column) else ():
-            moments = [_moment([parts[at] for at in order], parts[3:]) for parts in found]
-            if len(order) == 2 or all(moment[1] <= 12 for moment in moments):
-                yield moments
+        if len(found) == len(column):
+            for order in orders:
+                moments = [_moment([parts[at] for at in order], parts[3:]) for parts in found]
+                if len(order) == 2 or all(moment[1] <= 12 for moment in moments):
+                    yield moments
     named = [moment for moment in map(_named_month, column) if moment]
     if len(named) == len(column):
         yield named
@@ -94,7 +97,8 @@ def _year(text: str) -> int:
 
 def _named_month(cell: str) -> Moment | None:
     """Read a date such as "Mar-26", "March 2026", "3 Mar 2026" or "Mar 3, 2026"."""
-    words, numbers = re.findall(r"[^\W\d]+", cell[:40]), re.findall(r"\d+", cell[:40])
+    words = re.findall(r"[^\W\d]+", cell[:40])
+    numbers = re.findall(r"\d+", cell[:40])
     if len(words) != 1 or not 1 <= len(numbers) <= 2:
         return None
     month = next((at for at, name in enumerate(MONTHS) if re.match(name, words[0], re.IGNORECASE)), None)

@@ -108,7 +108,8 @@ def run_demo(
 def random_jobs(known: Series, count: int, skipped: int = 0) -> list[dict[str, Any]]:
     """Return the arguments of reproducible random jobs with ten assets each, omitting the first `skipped` assets."""
     random = np.random.default_rng(SEED)
-    low, high = min(WINDOWS[0], known.steps), min(WINDOWS[1], known.steps + 1)
+    low = min(WINDOWS[0], known.steps)
+    high = min(WINDOWS[1], known.steps + 1)
     every = np.tile(np.arange(skipped, len(known.names)), (count, 1))
     assets = random.permuted(every, axis=1)[:, :ASSETS_EACH].tolist()
     windows = random.integers(low, high, count).tolist()

@@ -37,7 +37,8 @@ class PoolCode(NamedTuple):
         """
         found = Sources()
         for each in module_names(tasks):
-            package, imported = each.partition(".")[0], imported_with.get(each, frozenset())
+            package = each.partition(".")[0]
+            imported = imported_with.get(each, frozenset())
             loaded = {
                 name: source
                 for name, module in modules.loaded_modules(package).items()
@@ -45,7 +46,8 @@ class PoolCode(NamedTuple):
             }
             found |= modules.reachable(loaded, [each, *allow], found, package)
         roots = {root_of(name, source.path) for name, source in found.items()} & {*modules.own_path()}
-        beside, free_bytes = Sources(), BESIDE_BYTES
+        beside = Sources()
+        free_bytes = BESIDE_BYTES
         for name, path in (each for root in sorted(roots) for each in modules.files_below(root, is_recursive=False)):
             if name not in found and free_bytes > 0 and (source := modules.read_source(name, path)):
                 beside[name] = source

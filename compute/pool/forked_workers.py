@@ -60,5 +60,6 @@ def _work(stream: socket.socket, arguments: list[str]) -> None:
     tempfile.tempdir = None  # The pool may have chosen its own directory.
     assert worker_process.__spec__ is not None
     sys.modules["__main__"] = main = module_from_spec(worker_process.__spec__)
-    main.__name__, sys.argv[:] = "__main__", [worker_process.__file__]
+    main.__name__ = "__main__"
+    sys.argv[:] = [worker_process.__file__]
     worker_process.main(stream.detach(), os.getppid(), bool(arguments))

@@ -31,11 +31,14 @@ class HostOutage:
     """Probes `hosts` after `suspect` is called, until all of them answer. `probe` starts the program on one host."""
 
     def __init__(self, hosts: Sequence[str], probe: Callable[[str], subprocess.Popen[bytes]], start_s: float) -> None:
-        self._hosts, self._probe, self._probe_s = hosts, probe, PROBE_S + start_s
+        self._hosts = hosts
+        self._probe = probe
+        self._probe_s = PROBE_S + start_s
         self._due: list[str] = []
         self._running: dict[str, tuple[subprocess.Popen[bytes], float]] = {}
         self._failed: list[str] = []
-        self._since_s, self._next_s = math.inf, 0.0
+        self._since_s = math.inf
+        self._next_s = 0.0
         self.missing = ""  # The names of the unreachable hosts.
 
     @property
@@ -50,7 +53,8 @@ class HostOutage:
 
     def suspect(self) -> None:
         if not self.is_suspected:
-            self._due, self._next_s = [*self._hosts], 0.0
+            self._due = [*self._hosts]
+            self._next_s = 0.0
 
     def check(self) -> None:
         now_s = time.monotonic()
@@ -79,7 +83,9 @@ class HostOutage:
         elif self.missing and not failed:
             log.info("%s can be reached again", self.missing)
         self.missing, self._since_s = ", ".join(failed), min(self._since_s, now_s) if failed else math.inf
-        self._due, self._failed, self._next_s = failed, [], now_s + PAUSE_S
+        self._due = failed
+        self._failed = []
+        self._next_s = now_s + PAUSE_S
 
     def close(self) -> None:
         for process, _ in self._running.values():

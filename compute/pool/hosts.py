@@ -55,7 +55,8 @@ def placement(hosts: str, folder: Path) -> dict[str, str]:
 
 def placement_on(names: Sequence[str], folder: Path, command: Sequence[str]) -> dict[str, str]:
     """Write host files, and return the variables that put one rank on each of these hosts. Equal names are adjacent."""
-    counts, lines = folder / "ranks-by-host", folder / "host-of-each-rank"
+    counts = folder / "ranks-by-host"
+    lines = folder / "host-of-each-rank"
     counts.write_text("".join(f"{name}:{count}\n" for name, count in Counter(names).items()))
     lines.write_text("".join(f"{name}\n" for name in names))
     if any(Path(word).name == "srun" for word in command):  # These variables would disturb an srun that mpiexec calls.

@@ -48,7 +48,9 @@ from ..tasks.result_error import DID_RUN
 log = logging.getLogger("penstock")
 
 # A held settlement is offered again after RETRY_MS, plus 1 ms for each BYTES_PER_MS of its results.
-RETRY_MS, RETRY_MAX_MS, BYTES_PER_MS = 500, 5_000, 10_000
+RETRY_MS = 500
+RETRY_MAX_MS = 5_000
+BYTES_PER_MS = 10_000
 LOG_MS = 60_000
 TAKEN_AWAY = "the job was cancelled or has finished, or another consumer has had it since the lease ended"
 
@@ -177,7 +179,9 @@ class KeepingSender(AckSender):
                 self._split(settlement)
                 return
             log.warning("%s has to be computed again: %s", _described(delivery.queue, settlement), error.message)
-            settlement.op, settlement.args, settlement.bodies = "release", {}, None
+            settlement.op = "release"
+            settlement.args = {}
+            settlement.bodies = None
             self._send(settlement)
         elif error.retryable or isinstance(error, QueueFull):
             if (now_ms := self.connection.now_ms()) >= self._log_ms:
@@ -221,9 +225,10 @@ class KeepingSender(AckSender):
         if not held and not delivery.lost_why:
             self._on_lost(delivery.lease)
         # The broker has taken the other jobs away, so a new delivery of them is no longer a duplicate.
-        for index in range(len(delivery.settled)) if held and delivery.left else ():
-            if delivery.offset_of(index) not in held and delivery.settle(index, index + 1):
-                log.warning("job %s/%d is lost: %s", delivery.queue, delivery.offset_of(index), TAKEN_AWAY)
+        if held and delivery.left:
+            for index in range(len(delivery.settled)):
+                if delivery.offset_of(index) not in held and delivery.settle(index, index + 1):
+                    log.warning("job %s/%d is lost: %s", delivery.queue, delivery.offset_of(index), TAKEN_AWAY)
         if not delivery.left and not delivery.lost_why:
             delivery.consumer.drop(delivery)
         waiting = self._reclaiming.pop(delivery, [])
@@ -242,7 +247,8 @@ class KeepingSender(AckSender):
             self._send(half)
 
     def _halves(self, settlement: Settlement) -> Sequence[Settlement]:
-        halves, delivery = settlement.halves(), self.unconfirmed.pop(settlement)
+        halves = settlement.halves()
+        delivery = self.unconfirmed.pop(settlement)
         self.refusals.pop(settlement, None)
         self.unconfirmed |= dict.fromkeys(halves, delivery)
         self._counts[delivery] += 1
@@ -332,7 +338,8 @@ class KeepingPrefetcher(Prefetcher):
 class PoolConsumer(Consumer):
     """The methods of this class may be called from any thread."""
 
-    _SENDER, _PREFETCHER = KeepingSender, KeepingPrefetcher
+    _SENDER = KeepingSender
+    _PREFETCHER = KeepingPrefetcher
     _ack_sender: KeepingSender
     _prefetcher: KeepingPrefetcher
     _keeps_stubs = True  # The workers download large bodies.

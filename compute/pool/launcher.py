@@ -154,7 +154,8 @@ def start_mpi(
     If `remote` is true, the processes that it uses to reach other hosts, such as ssh, are also killed.
     """
     env = {**UNBOUND, **env}
-    setpriv, before_exec = shutil.which("setpriv"), None
+    setpriv = shutil.which("setpriv")
+    before_exec = None
     if remote:
         env.setdefault("OMPI_MCA_mca_base_env_list", ";".join(name for name in env if not OF_A_HOST.match(name)))
     if remote or not system.HAS_PRCTL:

@@ -98,7 +98,8 @@ class LocalRanks:
             return Cause(text=self._output.telling_line, is_refusal=True)
         if self._lost is None:
             return Cause(stacks=stacks)
-        rank, how = self._lost[0], "ended"
+        rank = self._lost[0]
+        how = "ended"
         if fatal is not None:
             how = how_it_ended(-fatal)
         elif status is not None:

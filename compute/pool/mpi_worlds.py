@@ -38,9 +38,11 @@ log = logging.getLogger("penstock")
 CHECK_S = 0.5  # The interval between checks that the ranks of a quiet pool are alive.
 CHECK_MIN_S = 0.01  # A busy pool checks no more often than this.
 # Idle worlds may have this many processes for each rank of the pool, but at least IDLE_MIN in all.
-IDLE_EACH, IDLE_MIN = 3, 16
+IDLE_EACH = 3
+IDLE_MIN = 16
 # The first smaller world gets this many seconds to start, plus TRIAL_FACTOR times as long as the first world took.
-TRIAL_S, TRIAL_FACTOR = 10.0, 10
+TRIAL_S = 10.0
+TRIAL_FACTOR = 10
 
 
 @dataclass(slots=True, eq=False)
@@ -73,15 +75,21 @@ class MpiWorlds:
     ) -> None:
         self._printed = printed
         self._bundle = dispatcher.mpi_bundle or ""  # The code of the next world that has all ranks.
-        self._plan, self._settings, self._variables, self._cancel_flags = plan, settings, variables, cancel_flags
-        self._selector, self._dispatcher, self._calls = selector, dispatcher, dispatcher.mpi
+        self._plan = plan
+        self._settings = settings
+        self._variables = variables
+        self._cancel_flags = cancel_flags
+        self._selector = selector
+        self._dispatcher = dispatcher
+        self._calls = dispatcher.mpi
         self._worlds: list[_World] = []
         self._leaving: list[_World] = []  # These worlds finish their calls and exit.
         self._places: list[Place] = []  # The place of each rank of the pool, once the first world is ready.
         self._host_order: dict[str, int] = {}
         self._sizes: set[int] = set()  # The sizes of the smaller worlds that the launcher has managed to start.
         self._trial_s = math.inf
-        self._checked_s, self._is_due = 0.0, True
+        self._checked_s = 0.0
+        self._is_due = True
         self.failed: MpiRanks | None = None
         self.outage: HostOutage | None = None  # It is set once a pool on several hosts has worked.
         self.restarts = 0
@@ -128,7 +136,8 @@ class MpiWorlds:
 
     def resize(self, plan: PoolPlan) -> None:
         """Start again with the ranks of this plan. Running calls finish in their old worlds."""
-        self._plan, self._places = plan, []
+        self._plan = plan
+        self._places = []
         for world in [*self._worlds]:
             self._dismiss(world)
 
@@ -153,7 +162,8 @@ class MpiWorlds:
                 if self.outage.missing:
                     world.processes.forgive()
                 if error := self.outage.error:
-                    world.processes.error, self.failed = error, world.processes
+                    world.processes.error = error
+                    self.failed = world.processes
             elif reason := self._check(world):
                 self._share(f"the launcher cannot start a world of {len(world.ranks)} beside others ({reason})")
                 break
@@ -168,7 +178,9 @@ class MpiWorlds:
         """Stop the idle worlds that were used longest ago, if there are too many or they use too much memory."""
         if self.missing_hosts:  # The worlds that have died must stay, because `check` reports the outage through them.
             return
-        ranks, count, room = self._plan.config.ranks, 0, self._plan.resources.memory_bytes // MEMORY_SHARE
+        ranks = self._plan.config.ranks
+        count = 0
+        room = self._plan.resources.memory_bytes // MEMORY_SHARE
         for each in sorted(self._idle(), key=lambda each: -each.used_s):
             count += len(each.ranks)
             if count > ranks and each.processes.world is not None:  # The first process for each rank is always kept.
@@ -224,7 +236,8 @@ class MpiWorlds:
         own = max((each for each in worlds if each.ranks == ranks), key=lambda each: each.used_s, default=None)
         if own is not None and (own.processes.ready or self._calls.on(own.processes)):
             return own
-        places, wanted = self._places_of(ranks), self._calls.wanted
+        places = self._places_of(ranks)
+        wanted = self._calls.wanted
         fitting = [each for each in worlds if each.places == places and not self._calls.on(each.processes)]
         ready = (each for each in fitting if each.processes.ready)
         return next(ready, own) or next((each for each in fitting if each.ranks not in wanted), None)
@@ -232,9 +245,10 @@ class MpiWorlds:
     def _add(self, ranks: tuple[int, ...], bundle: str = "") -> _World:
         places = self._places_of(ranks)
         gpus = {gpu for place in places or self._places for gpu in place.gpus}
-        for each in self._idle() if gpus else ():  # A process keeps the memory of its GPUs until it exits.
-            if any(place.gpus & gpus for place in each.places or self._places):
-                self._dismiss(each)
+        if gpus:
+            for each in self._idle():  # A process keeps the memory of its GPUs until it exits.
+                if any(place.gpus & gpus for place in each.places or self._places):
+                    self._dismiss(each)
         self.end_surplus()
         self._settings = replace(self._settings, world=self._settings.world + 1)
         settings = replace(self._settings, is_for_bundle=bool(bundle))
@@ -252,13 +266,16 @@ class MpiWorlds:
             self.outage.suspect()
 
     def _dismiss(self, world: _World) -> None:
-        world.processes.is_spent, world.processes.is_wanted, self._is_due = True, False, True
+        world.processes.is_spent = True
+        world.processes.is_wanted = False
+        self._is_due = True
         self._worlds.remove(world)
         self._leaving.append(world)
 
     def _check(self, world: _World) -> str:
         """Check a world. If it shows that the launcher cannot start smaller worlds, return the reason."""
-        processes, is_trial = world.processes, bool(world.places) and len(world.ranks) not in self._sizes
+        processes = world.processes
+        is_trial = bool(world.places) and len(world.ranks) not in self._sizes
         is_trial &= not self._plan.resources.overbooks  # A shared world could not be larger than the pool.
         if is_trial and processes.world is not None and processes.world.foreign_library:
             return "it started another number of ranks"
@@ -291,7 +308,8 @@ class MpiWorlds:
 
     def _adopt(self, places: list[Place]) -> None:
         """Take over the places of the first world, and try at once whether a custom launcher starts a smaller one."""
-        self._places, hosts = places, [each.host for each in places]
+        self._places = places
+        hosts = [each.host for each in places]
         self._host_order = {host: number for number, host in enumerate(dict.fromkeys(hosts))}
         self._dispatcher.set_hosts(hosts if self._plan.config.hosts else [])
         sizes = [task.ranks for task in self._plan.all_tasks.values() if isinstance(task.ranks, int)]

@@ -28,7 +28,8 @@ class OutageLog:
         elif not outage:
             if self._is_logged:
                 log.info("the broker is back after %s", duration_text(1000 * round(now_s - self._since_s)))
-            self._since_s, self._is_logged = None, False
+            self._since_s = None
+            self._is_logged = False
         elif not self._is_logged and now_s - self._since_s >= QUIET_S:
             self._is_logged = True
             log.warning("%s: the pool keeps running the jobs that it has, and waits for the broker", outage)

@@ -63,7 +63,8 @@ class Output:
                 data = os.read(self.read_end, 65536)
                 *lines, self._unfinished_line = (self._unfinished_line + data).split(b"\n")
                 if len(self._unfinished_line) > LINE_MAX:
-                    lines, self._unfinished_line = [*lines, self._unfinished_line], b""
+                    lines = [*lines, self._unfinished_line]
+                    self._unfinished_line = b""
                 self._print([line.decode(errors="replace") for line in lines])
         except BlockingIOError:
             pass

@@ -34,7 +34,8 @@ class Parking(NamedTuple):
 
         `pids` lists the oldest process first.
         """
-        room, kept = self.memory_bytes // MEMORY_SHARE, 0
+        room = self.memory_bytes // MEMORY_SHARE
+        kept = 0
         for pid in reversed(pids):
             room -= system.resident_bytes(pid)
             if room < 0 or kept == PARKED_EACH * ranks:

@@ -51,7 +51,8 @@ class JobPrefetcher:
     def allow(self, limit: int, step: int = 1) -> None:
         with self._changed:
             is_outdated = self._waits_long and limit != self._limit
-            self._limit, self._step = limit, step
+            self._limit = limit
+            self._step = step
             if limit - self._taken >= step:
                 self._changed.notify()
         if is_outdated:

@@ -70,10 +70,11 @@ class ProgressSender:
             for message in messages:
                 if id(message) in self._waiting:
                     self._send(*self._waiting.pop(id(message)))
-        for message in messages if self._warned else ():
-            _, notes, lines, size = self._warned.pop(id(message), _Warned(message))
-            if lines > KEPT_LINES or size > KEPT_BYTES:  # The broker has dropped the oldest lines.
-                message.log(*notes)
+        if self._warned:
+            for message in messages:
+                _, notes, lines, size = self._warned.pop(id(message), _Warned(message))
+                if lines > KEPT_LINES or size > KEPT_BYTES:  # The broker has dropped the oldest lines.
+                    message.log(*notes)
 
     def _send(self, message: Message, report: JobReport) -> None:
         receipts = []

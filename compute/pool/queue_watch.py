@@ -24,7 +24,9 @@ from .kept_results import PoolConsumer
 log = logging.getLogger("penstock")
 
 RETRY_S = 1.0
-CANCELLED, DELETED, CREATED = "job.cancelled", "queue.deleted", "queue.created"
+CANCELLED = "job.cancelled"
+DELETED = "queue.deleted"
+CREATED = "queue.created"
 
 
 class QueueWatch:
@@ -38,11 +40,13 @@ class QueueWatch:
         self, created_ms: Mapping[str, int | None], prepare: Callable[[QueueInfo], Steps[None]] | None = None
     ) -> None:
         self.missing: dict[str, str] = {}  # The queues from which the pool must not lease jobs, with the reasons.
-        self._created_ms, self._prepare = dict(created_ms), prepare
+        self._created_ms = dict(created_ms)
+        self._prepare = prepare
 
     def run(self, client: Client, consumer: PoolConsumer) -> Steps[None]:
         """Follow the broker's events until the client is closed."""
-        stream, is_sure = EventStream((CANCELLED, DELETED, CREATED), "now", None), False
+        stream = EventStream((CANCELLED, DELETED, CREATED), "now", None)
+        is_sure = False
         while True:
             try:
                 yield from stream.begin()

@@ -39,7 +39,8 @@ FOLDER_PREFIX = "penstock-pool-"
 WRITE_S = 0.5  # The minimum interval between writes of the state file.
 SILENT_S = 15.0  # A pool whose main loop has not run for this long is reported as unresponsive.
 # `pool_status` reports these values as a pool's `phase` if the pool hangs or has lost its broker.
-UNRESPONSIVE, DISCONNECTED = "unresponsive", "disconnected"
+UNRESPONSIVE = "unresponsive"
+DISCONNECTED = "disconnected"
 # The longest allowed path of the pool's directory. A socket's name must fit after it.
 FOLDER_BYTES_MAX = system.SOCKET_PATH_MAX - 27
 
@@ -110,7 +111,9 @@ class StateWriter:
         self._write = write
         self._due_s = math.inf  # The time at which to write the changed state, or infinity if nothing has changed.
         self._reports = 0
-        self._busy, self._since_s = 0, 0.0  # The number of busy ranks at the last update, and the time of that update.
+        # The number of busy ranks at the last update, and the time of that update.
+        self._busy = 0
+        self._since_s = 0.0
         self._busy_s = 0.0  # The total busy time of all ranks.
 
     def wait_s(self) -> float:
@@ -127,7 +130,8 @@ class StateWriter:
         """
         now_s = time.monotonic()
         self._busy_s += self._busy * (now_s - self._since_s)
-        self._busy, self._since_s = busy, now_s
+        self._busy = busy
+        self._since_s = now_s
         if not now and now_s < self._due_s < math.inf:  # A write is already scheduled.
             return
         state = replace(self.state, busy=busy, **figures)
@@ -139,7 +143,8 @@ class StateWriter:
             until_ms = time.time_ns() // 1_000_000
             self.state = replace(state, running=running(), busy_ms=int(self._busy_s * 1000), busy_until_ms=until_ms)
             self._write(self.state)
-            self._reports, self._due_s = reports, math.inf
+            self._reports = reports
+            self._due_s = math.inf
 
 
 def default_folder() -> Path:

@@ -18,7 +18,8 @@ class SourceFiles:
     """
 
     def __init__(self, code: PoolCode, imported: Path) -> None:
-        self._code, self._imported = code, imported
+        self._code = code
+        self._imported = imported
         self._stamps: dict[str, object] = {}
         self._named: set[str] = set()
 

@@ -55,7 +55,8 @@ class StandIns:
     """
 
     def __init__(self, client: Client, own: Mapping[str, str], full_names: Mapping[tuple[str, str], str]) -> None:
-        self.own, self.full_names = own, full_names
+        self.own = own
+        self.full_names = full_names
         self._queues = sorted({*own, *(queue for queue, _ in full_names)})
         self._in_use: set[tuple[str, str]] = set()  # The keys of `full_names` that jobs have carried.
         self._client = client
@@ -105,7 +106,8 @@ class StandIns:
         """Return the leased jobs that the pool may run, and release the other jobs."""
         if not self._has_taken:
             return messages
-        kept, offers = [], None
+        kept = []
+        offers = None
         for message in messages:
             queue, name = key = message.queue, client_header(message.all_headers, TASK)
             if name is None or name == self.own.get(queue, name) or key in self._in_use or pool_option(name):
@@ -137,7 +139,8 @@ class StandIns:
         for queue, name in others:
             older = _older(offers, queue)
             if not any((queue, name) in offer.runs for offer in offers) and self._is_wanted(queue, name, len(older)):
-                self._taken[queue, name], self._has_taken = older, True
+                self._taken[queue, name] = older
+                self._has_taken = True
 
     def _is_wanted(self, queue: str, name: str, older: int) -> bool:
         """Return whether this pool may run the next job of the unknown task `name` with its own task.

@@ -50,7 +50,8 @@ class WatchedRanks:
         handle: Callable[[Frame], None],
     ) -> None:
         self._silence_s = silence_s
-        self._code, self._host_files = code, host_files
+        self._code = code
+        self._host_files = host_files
         self._cancel_flags = cancel_flags
         # The set of cancelled jobs, in the encoding in which it was last sent to the other hosts.
         self._cancelled = cancel_flags.content
@@ -100,7 +101,8 @@ class WatchedRanks:
     def end(self, status: int | None) -> Cause:
         self._secret = secrets.token_urlsafe()  # Refuse late watchers, which would be killed before they can clean up.
         self._send_all(Frame(Kind.KILL))
-        silent, deadline_s = self._silent_hosts(), time.monotonic() + REPORT_S
+        silent = self._silent_hosts()
+        deadline_s = time.monotonic() + REPORT_S
         while self._mute_hosts() - silent and (left_s := deadline_s - time.monotonic()) > 0:
             self._link.wait(left_s)
         ends = [(self._watchers[name].rank, end) for name, end in self._ends.items()]
@@ -122,7 +124,9 @@ class WatchedRanks:
         self._link.close()
 
     def _receive(self, parts: list[bytes]) -> None:
-        name, message, now_s = parts[0], parts[1], time.monotonic()
+        name = parts[0]
+        message = parts[1]
+        now_s = time.monotonic()
         watcher = self._watchers.get(name)
         if watcher is None:
             # Accept new watchers only until the first rank is ready. By then all ranks have started, so a later

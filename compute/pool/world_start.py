@@ -44,7 +44,9 @@ class WorldStart:
         config = plan.config
         self.size = len(places) or config.ranks
         self.command = command_of(config.launcher, self.size)
-        self._plan, self._settings, self._cancel_flags = plan, settings, cancel_flags
+        self._plan = plan
+        self._settings = settings
+        self._cancel_flags = cancel_flags
         self._variables = {**variables, VARIABLE: settings.to_text(), **place_variables(places)}
         if "SLURM_JOB_ID" in os.environ:
             self._variables |= overlap(os.environ)
@@ -58,7 +60,8 @@ class WorldStart:
 
     def world(self, selector: BaseSelector, output: Output, handle: Callable[[Frame], None]) -> MpiWorld:
         """Start a world. Raises OSError if the launcher cannot be run."""
-        plan, config = self._plan, self._plan.config
+        plan = self._plan
+        config = self._plan.config
 
         def start(variables: Mapping[str, str]) -> subprocess.Popen[bytes]:
             env = environment({**self._variables, **variables}, None if config.hosts else config.ranks)
@@ -66,7 +69,8 @@ class WorldStart:
 
         connect: Connect = partial(LocalRanks, self._settings, selector, output)
         if config.hosts:
-            address, code = plan.own_address, plan.code.pack()
+            address = plan.own_address
+            code = plan.code.pack()
             texts = {str(path): path.read_text() for path in self._folder.iterdir()}
             files = {name: texts[value] for name, value in self._variables.items() if value in texts}
             connect = partial(WatchedRanks, address, config.host_timeout_s, code, files, self._cancel_flags, selector)

@@ -42,10 +42,12 @@ class ForkedProcess:
             try:
                 pid, status = os.waitpid(self.pid, flags)
             except ChildProcessError:  # SIGCHLD is ignored. `Popen` also reports 0 then.
-                pid, status = self.pid, 0
+                pid = self.pid
+                status = 0
             if not pid:
                 return None
-            self.returncode, self._has_exited = os.waitstatus_to_exitcode(status), True
+            self.returncode = os.waitstatus_to_exitcode(status)
+            self._has_exited = True
         return self.returncode
 
     def wait(self, timeout: float | None = None) -> int:

@@ -27,7 +27,8 @@ class Garbage:
 
     def __init__(self) -> None:
         self.is_left = False
-        self._next_s, self._size = 0.0, 0
+        self._next_s = 0.0
+        self._size = 0
         self.clears_frames = False  # Only a pool's processes set this. Elsewhere, a debugger may need the variables.
         self._errors: dict[int, list[BaseException]] = {}  # The keys are thread ids.
 

@@ -56,13 +56,15 @@ class JobMeter:
 
     def enable(self, publish: Callable[[Used], None] | None = None) -> None:
         """Start measuring. `publish` gets each sample, so that it can be kept where it survives a crash."""
-        self._is_enabled, self._publish = True, publish
+        self._is_enabled = True
+        self._publish = publish
         thread = threading.Thread(target=self._sample_forever, name="penstock meter", daemon=True)
         thread.start()
 
     def start(self) -> None:
         # Reset the peak again, because the last `lap` came before the previous jobs' arguments were freed.
-        self._was_read, self._was_read_in_series = self._was_read_in_series, False
+        self._was_read = self._was_read_in_series
+        self._was_read_in_series = False
         self.lap()
         if self._is_asleep:
             self._woken.set()
@@ -72,7 +74,8 @@ class JobMeter:
             return
         self._own_us, self._reaped_us, self._reaped_bytes = _counters()
         with self._lock:
-            self._since_s, self._runner = time.perf_counter(), 0
+            self._since_s = time.perf_counter()
+            self._runner = 0
             if self._was_read or self._sampled:
                 self._was_read, self._sampled, self._old_peak = False, 0, _reset_peak()
                 if self._publish is not None:
@@ -84,7 +87,9 @@ class JobMeter:
     def runs_command(self, runner: int, earlier_us: int) -> None:
         """Count only the descendants of the process `runner`, whose earlier commands have used `earlier_us`."""
         with self._lock:
-            self._runner, self._children_us, self._sampled = runner, {runner: earlier_us}, 0
+            self._runner = runner
+            self._children_us = {runner: earlier_us}
+            self._sampled = 0
             self._command = Used()
 
     def command_ended(self, cpu_us: int, peak_bytes: int) -> None:
@@ -106,7 +111,8 @@ class JobMeter:
         if self._runner:
             return Used(self._command.cpu_us, self.peak_bytes())
         children = _children()
-        cpu_us, self._children_us = self._cpu_us(children), children
+        cpu_us = self._cpu_us(children)
+        self._children_us = children
         earlier_us = 0 if began_s is None else max(0, int(1e6 * (began_s - since_s)))
         return Used(max(0, cpu_us - earlier_us), self.peak_bytes())
 
@@ -119,7 +125,8 @@ class JobMeter:
             # A new process starts with the peak of its parent, so only a larger value can be the command's.
             reported = self._command.memory_bytes or 0
             return max(self._sampled, reported if reported > system.peak_bytes(self._runner) + (1 << 20) else 0) or None
-        own, reaped = system.peak_bytes(), system.MAXRSS_BYTES * getrusage(RUSAGE_CHILDREN).ru_maxrss
+        own = system.peak_bytes()
+        reaped = system.MAXRSS_BYTES * getrusage(RUSAGE_CHILDREN).ru_maxrss
         own = own if own > self._old_peak else system.resident_bytes(os.getpid())
         return max(own, self._sampled, reaped if reaped > self._reaped_bytes else 0) or None
 
@@ -130,11 +137,14 @@ class JobMeter:
         return max(0, own_us - self._own_us) + max(0, of_children)
 
     def _sample_forever(self) -> None:
-        idle, pause_s, known = 0, SAMPLE_S, dict[int, int]()
+        idle = 0
+        pause_s = SAMPLE_S
+        known = dict[int, int]()
         while True:
             time.sleep(pause_s)
             self.also()
-            since_s, cpu_s = self._since_s, time.thread_time()
+            since_s = self._since_s
+            cpu_s = time.thread_time()
             idle = idle + 1 if since_s is None else 0
             if idle >= IDLE_SAMPLES:
                 self._sleep()
@@ -156,7 +166,8 @@ class JobMeter:
 
     def _sample(self, since_s: float, known: dict[int, int]) -> dict[int, int]:
         """Take a sample, and return the live descendants. `known` is the result of the previous call."""
-        children, runner = _children(), self._runner
+        children = _children()
+        runner = self._runner
         pids = [*system.with_descendants([runner])][1:] if runner else [*children]
         sizes = [system.peak_bytes(pid) for pid in pids if pid not in self._children_us]
         if runner:  # Until the command has started, its process shows the peak of the runner.

@@ -22,7 +22,9 @@ from ...common.system import system
 from ...common.units import size_text
 from .resources import ROOT, SLURM_MEMORY, cgroups_of, memory_of
 
-LOOK_S, REST = 0.1, 50  # The memory is measured every LOOK_S, but in at most one part of the time in REST.
+# The memory is measured every LOOK_S, but in at most one part of the time in REST.
+LOOK_S = 0.1
+REST = 50
 NEAR: Final = 0.85  # Above this part of the limit, the running jobs get a note, in case the whole pool is killed.
 NOTE_S: Final = 60.0
 
@@ -34,15 +36,19 @@ class MemoryLimit:
         self._bytes = memory_of(os.environ)
         is_limited = any(os.environ.get(name, "0") != "0" for name, _ in SLURM_MEMORY)
         self.look_s = 0.0 if is_limited and "SLURM_JOB_ID" in os.environ else math.inf
-        self._kills, self._has_killed, self._note_s = _kernel_kills(), False, 0.0
+        self._kills = _kernel_kills()
+        self._has_killed = False
+        self._note_s = 0.0
 
     def look(self, roots: Collection[int]) -> str:
         """Measure the pool's memory, and return a note for the running jobs, or "".
 
         If Slurm is about to kill the pool, first kill the largest process tree among `roots`.
         """
-        began_s, pids = time.monotonic(), [*system.with_descendants([os.getpid()])]
-        used, note = sum(map(system.resident_bytes, pids)), ""
+        began_s = time.monotonic()
+        pids = [*system.with_descendants([os.getpid()])]
+        used = sum(map(system.resident_bytes, pids))
+        note = ""
         if used > self._bytes / 2 and "overmemorykill" in self._enforcement:
             size = (
                 system.proportional_bytes if re.search("usepss|noshare", self._enforcement) else system.resident_bytes
@@ -62,7 +68,8 @@ class MemoryLimit:
 
     def why_killed(self) -> str:
         """Return the end of a sentence about a process that has just died, or "" if the limit has not killed it."""
-        has_killed, self._has_killed = self._has_killed, False
+        has_killed = self._has_killed
+        self._has_killed = False
         if not has_killed:
             if (kills := _kernel_kills()) <= self._kills:
                 return ""

@@ -41,16 +41,23 @@ class ProgramEnd:
         self._files = OpenFiles()
         self._handlers: list[partial[Any]] | None = None  # The exit handlers of the running job.
         self._wrappers: list[object] = []  # These streams would close stdout or stderr if they were collected.
-        self._register, self._unregister = atexit.register, atexit.unregister
+        self._register = atexit.register
+        self._unregister = atexit.unregister
         vars(atexit).update(register=self._add_handler, unregister=self._remove_handler)
 
     @contextmanager
     def running(self, limit_s: float) -> Iterator[None]:
         """Run a job that has this time limit in the block. The block of its hooks may enclose this block."""
-        streams, arguments, targets = (sys.stdin, sys.stdout, sys.stderr), sys.argv[:], _targets()
-        threads, half_time_s = threading.enumerate(), time.monotonic() + limit_s / 2
+        streams = (sys.stdin, sys.stdout, sys.stderr)
+        arguments = sys.argv[:]
+        targets = _targets()
+        threads = threading.enumerate()
+        half_time_s = time.monotonic() + limit_s / 2
         handlers: list[partial[Any]] = []
-        outer, self._handlers, log_handlers, finalizers = self._handlers, handlers, _LOG_HANDLERS[:], {*_FINALIZERS}
+        outer = self._handlers
+        self._handlers = handlers
+        log_handlers = _LOG_HANDLERS[:]
+        finalizers = {*_FINALIZERS}
         try:
             yield
             _wait_for_threads(threads, min(half_time_s, time.monotonic() + THREADS_S))
@@ -67,7 +74,8 @@ class ProgramEnd:
                 self._wrappers += (
                     each for each in (sys.stdin, sys.stdout, sys.stderr) if each not in streams and _is_standard(each)
                 )
-                (sys.stdin, sys.stdout, sys.stderr), sys.argv = streams, arguments
+                (sys.stdin, sys.stdout, sys.stderr) = streams
+                sys.argv = arguments
                 self.is_spoiled |= bool(self._wrappers) or _targets() != targets
                 for each in _added_log_handlers(log_handlers):
                     self.is_spoiled = True
@@ -101,7 +109,8 @@ def _finalizers_of_script(before: set[Any]) -> list[Any]:
 
 
 def _is_library(namespace: dict[str, Any]) -> bool:
-    name, path = namespace.get("__name__", ""), namespace.get("__file__") or ""
+    name = namespace.get("__name__", "")
+    path = namespace.get("__file__") or ""
     return name != "__main__" and not is_own(name, path, "")
 
 

@@ -48,10 +48,13 @@ CANNOT_START = 126  # The exit code for a command that cannot be executed, as in
 _KILL_S = 0.002  # The delay before checking again for processes that still have to be killed.
 _HAS_PRCTL = sys.platform == "linux"
 _PARENT_S = 0.1  # Without prctl, the interval between checks of whether the parent has exited.
-_PR_SET_PDEATHSIG, _PR_SET_DUMPABLE, _PR_SET_CHILD_SUBREAPER = 1, 4, 36
+_PR_SET_PDEATHSIG = 1
+_PR_SET_DUMPABLE = 4
+_PR_SET_CHILD_SUBREAPER = 36
 KILL = signal.SIGHUP  # Kills the command immediately. The kernel also sends it when the parent exits.
 ASK = signal.SIGUSR1
-PATIENT, SERVE = "patient", "serve"
+PATIENT = "patient"
+SERVE = "serve"
 # An order is a signal number and 0, or 0 and the size of the marshalled command that follows it.
 ORDER = struct.Struct("=II")
 # A report has the exit code, the error number if the command could not start, the CPU time of all commands so far in
@@ -69,7 +72,8 @@ class _Events:
     """The signals that this process receives, and those that the worker process sends over `orders`."""
 
     def __init__(self, parent: int, orders: socket.socket | None = None) -> None:
-        self._parent, self._orders = parent, orders
+        self._parent = parent
+        self._orders = orders
         self._signals, writer = os.pipe()
         for end in (self._signals, writer):
             os.set_blocking(end, False)
@@ -144,7 +148,10 @@ def serve(parent: int) -> None:
 
 def _run_order(data: bytearray, outputs: Sequence[int], events: _Events) -> bytes:
     program, words, environment, cwd, umask, cores, hiding = marshal.loads(data)
-    started, code, peak, error_number = 0, CANNOT_START, 0, 0
+    started = 0
+    code = CANNOT_START
+    peak = 0
+    error_number = 0
     try:
         for each in outputs:
             os.set_inheritable(each, False)
@@ -301,10 +308,11 @@ def _reads_pipe(pid: int) -> bool:
 
 def _has_mpi_daemon() -> bool:
     """Return whether the command has left Open MPI's helper daemon, which is about to remove its files and exit."""
-    for pid in _children() if _HAS_PRCTL else ():
-        with suppress(OSError), open(f"/proc/{pid}/comm", "rb") as file:
-            if file.read() == b"orted\n":
-                return True
+    if _HAS_PRCTL:
+        for pid in _children():
+            with suppress(OSError), open(f"/proc/{pid}/comm", "rb") as file:
+                if file.read() == b"orted\n":
+                    return True
     return False
 
 

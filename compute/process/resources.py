@@ -105,7 +105,8 @@ def memory_of(environment: Mapping[str, str], root: Path = ROOT) -> int:
             with suppress(OSError, ValueError):  # The file does not exist, or it contains "max".
                 found.append(int((folder / name).read_text()))
     for each, count in SLURM_MEMORY:
-        slurm_mb, times = environment.get(each, ""), environment.get(count, "") if count else "1"
+        slurm_mb = environment.get(each, "")
+        times = environment.get(count, "") if count else "1"
         # Slurm uses 0 to mean all of the machine's memory, so 0 is not a limit.
         if slurm_mb.isdecimal() and times.isdecimal() and int(slurm_mb) * int(times):
             found.append((int(slurm_mb) << 20) * int(times))

@@ -17,7 +17,9 @@ from .resources import cores_of
 from .stacks import write_handled_error
 from .threads import NUMBA_VARIABLE, THREAD_VARIABLES
 
-_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3  # Constants from glibc's malloc.h.
+# Constants from glibc's malloc.h.
+_M_TRIM_THRESHOLD = -1
+_M_MMAP_THRESHOLD = -3
 # Ctrl-C, and the signals with which Slurm or PBS warns that the time of the batch job is nearly up.
 NOTICES = frozenset({signal.SIGTERM, signal.SIGINT, signal.SIGUSR1, signal.SIGUSR2})
 # Users may choose these signals as such a warning too. Workers survive them, but their subprocesses may stop early.

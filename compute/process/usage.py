@@ -32,7 +32,8 @@ class UsageMeter:
     def look(self, key: int, pids: Iterable[int]) -> Usage:
         cpu_ns = size = 0
         for more_ns, more_bytes in map(system.cpu_and_memory, system.with_descendants(pids)):
-            cpu_ns, size = cpu_ns + more_ns, size + more_bytes
+            cpu_ns = cpu_ns + more_ns
+            size = size + more_bytes
         if not size:
             self._seen.pop(key, None)
             return Usage()

@@ -38,7 +38,8 @@ class OwnHandlers:
     def __init__(self) -> None:
         self.is_watching = False
         self._handlers: list[partial[Any]] = []
-        self._register, self._unregister = atexit.register, atexit.unregister
+        self._register = atexit.register
+        self._unregister = atexit.unregister
 
     def watch(self) -> None:
         self.is_watching = True
@@ -83,7 +84,8 @@ def close_files() -> None:
     """Close the files that are open for writing, as the end of Python would. Errors are printed."""
     if not any(os.path.isfile(it) for it in system.descriptors() if it > 2):
         return
-    objects, hdf5 = gc.get_objects(), getattr(sys.modules.get("h5py"), "File", None)
+    objects = gc.get_objects()
+    hdf5 = getattr(sys.modules.get("h5py"), "File", None)
     kinds = {kind for kind in {*map(type, objects)} if kind is hdf5 or issubclass(kind, io.IOBase)} - {io.FileIO}
     # A wrapper must be closed before the file to which it writes.
     order: dict[type, int] = {io.TextIOWrapper: 0, io.BufferedWriter: 2, io.BufferedRandom: 2}
@@ -98,7 +100,8 @@ def close_files() -> None:
 
 def _register(function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
     caller = sys._getframe(1)
-    name, path = caller.f_globals.get("__name__", ""), caller.f_globals.get("__file__") or ""
+    name = caller.f_globals.get("__name__", "")
+    path = caller.f_globals.get("__file__") or ""
     is_import = any(it.f_code.co_filename.startswith("<frozen importlib") for it, _ in traceback.walk_stack(caller))
     if not is_import and (name == "__main__" or is_own(name, path, "")):
         own_handlers._handlers.append(partial(function, *args, **kwargs))

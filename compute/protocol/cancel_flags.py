@@ -69,7 +69,8 @@ class CancelFlags:
         (count,) = _COUNT.unpack_from(self._map)
         if not count:
             return False
-        entry, end = _ENTRY.pack(batch, place), _COUNT.size + count * _ENTRY.size
+        entry = _ENTRY.pack(batch, place)
+        end = _COUNT.size + count * _ENTRY.size
         at = self._map.find(entry, _COUNT.size, end)
         while at >= 0 and (at - _COUNT.size) % _ENTRY.size:  # Skip matches that straddle two entries.
             at = self._map.find(entry, at + 1, end)

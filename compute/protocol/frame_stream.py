@@ -51,7 +51,8 @@ class FrameStream:
                 self._body = bytearray(LENGTH.unpack(self._length)[0])
                 self._missing = memoryview(self._body)
             else:
-                body, self._body = self._body, None
+                body = self._body
+                self._body = None
                 self._missing = memoryview(self._length)
                 self._handle(decode(body))
 

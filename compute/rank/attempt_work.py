@@ -91,7 +91,8 @@ def _call_for(work: AttemptWork | None, function: Callable[..., Any], /, *args: 
 @cache
 def _watch() -> None:
     """Wrap the methods that start work. Audit events cannot replace that, since they name no process or thread."""
-    create, start = subprocess.Popen.__init__, threading.Thread.start
+    create = subprocess.Popen.__init__
+    start = threading.Thread.start
     launch = BaseProcess.start
 
     @wraps(create)

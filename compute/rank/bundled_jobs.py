@@ -29,7 +29,8 @@ class BundledJobs:
     """Loads a code bundle into this worker process. `own` is the import finder for the pool's own code."""
 
     def __init__(self, settings: PoolSettings, own: FrozenModules | None) -> None:
-        self._settings, self._own = settings, own
+        self._settings = settings
+        self._own = own
         self._digest = ""
         self._programs: set[str] = set()
         # Tracks the files that jobs read. It stays None if the bundle belongs to a single submitting program.

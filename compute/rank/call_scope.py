@@ -55,10 +55,13 @@ class CallScope:
     def __init__(self, loader: Loader, ranks: Ranks | None = None) -> None:
         running = running_call()
         assert running is not None
-        self._loader, self._ranks, self._running = loader, ranks, running
+        self._loader = loader
+        self._ranks = ranks
+        self._running = running
         self.first = running if ranks is None or running.metadata else ranks.first or running
         self.value: Any = None
-        self._has_begun, self._record = False, b""
+        self._has_begun = False
+        self._record = b""
         self._is_sent = True  # A rank without jobs sends no result, and only one rank of a collective job does.
         self._recorded: RecordedCall | None = None
         self._guard: AbstractContextManager[None] | None = None
@@ -72,7 +75,8 @@ class CallScope:
 
     def begin(self, call: LoadedCall) -> Sequence[Any]:
         """Start the rules of a call that has been loaded, and return its positional arguments."""
-        running, ranks = self._running, self._ranks
+        running = self._running
+        ranks = self._ranks
         if call.is_batch or RECORDED in running.headers:
             self._recorded = self._recorded or recorded_call(self.first)
             if self._recorded is not None:
@@ -83,7 +87,8 @@ class CallScope:
                 self._watched = copied_generators.watch(call.function, programs.latest)
             else:
                 warn_of_communicators(running, ranks.comm, call.function, call.inputs)
-        self._call, self._has_begun = call, True
+        self._call = call
+        self._has_begun = True
         if ranks is None:
             return call.args
         self._is_sent = bool(running.metadata) if call.is_batch else ranks.comm.Get_rank() == 0
@@ -146,8 +151,9 @@ class CallScope:
         for saved in running._saved or ():  # A call that has never asked for its job cannot have seen `ending`.
             saved.check_return(call.name)
         mark_returned()
-        for job in running.jobs() if running.headers[STUDY] else ():
-            job._saved.check_files()
+        if running.headers[STUDY]:
+            for job in running.jobs():
+                job._saved.check_files()
 
     def _failure(self, call: LoadedCall, error: BaseException, index: int, job: Running) -> BaseException:
         """Return the exception with which the job at this index fails, so that its submitter gets `error`."""
@@ -161,7 +167,8 @@ class CallScope:
         return failure
 
     def _finish_record(self, call: LoadedCall) -> None:
-        running, recorded = self._running, self._recorded
+        running = self._running
+        recorded = self._recorded
         if self._watched and running.origin.pool_directory:
             copied_generators.warn(running, self._watched, programs.latest)
         drawn = self._unseeded() if self._unseeded else []
@@ -196,7 +203,9 @@ class CallScope:
 
         Raises ResultError unless there is exactly one result for each job.
         """
-        call, running, origin = self._call, self._running, self._running.origin
+        call = self._call
+        running = self._running
+        origin = self._running.origin
         answers = check_batch(task if call.package else call.name, self.value, len(places))
         self._store_record()
         zone_count = lost_zones.count

@@ -64,7 +64,8 @@ class CollectiveMember:
             return
         results: list[bytes | None] = [None]
         faults: list[Fault] = []
-        (job,), calling = jobs.each(), self._calling
+        (job,) = jobs.each()
+        calling = self._calling
         self._link.running = frame.chunk, self._world.begin(job)
         task = name
         try:
@@ -90,7 +91,8 @@ class CollectiveMember:
 
 def _shared_body(carrier: Any, origin: JobOrigin, job: JobMetadata, stub: bytes) -> Any:
     """Return a large body on all ranks. Only the first rank downloads it, and raises an exception if it cannot."""
-    size, body = array("q", [-1]), b""
+    size = array("q", [-1])
+    body = b""
     try:
         if carrier.Get_rank() == 0:
             size[0] = len(body := origin.whole(job, stub))

@@ -86,7 +86,8 @@ class _ShareClock:
         """Record that `more` jobs have started, or have ended if it is negative, and return the clock's time."""
         if self._running:
             self._shown_s += (now_s - self._changed_s) / self._running
-        self._running, self._changed_s = self._running + more, now_s
+        self._running = self._running + more
+        self._changed_s = now_s
         return self._shown_s
 
 
@@ -176,8 +177,10 @@ class ConcurrentRunner:
 
     def _begin(self, frame: Frame) -> None:
         assert frame.kind is Kind.CONCURRENT, frame.kind
-        jobs, loop = unpack_jobs(frame.payload), asyncio.get_running_loop()
-        task, reporter = self._tasks[jobs.task], self._caller.reporter(frame.batch)
+        jobs = unpack_jobs(frame.payload)
+        loop = asyncio.get_running_loop()
+        task = self._tasks[jobs.task]
+        reporter = self._caller.reporter(frame.batch)
         last = {*jobs.metadata.last}
         if jobs.metadata.harmless:
             self._caller.failures.learn(jobs.metadata.harmless)
@@ -196,7 +199,8 @@ class ConcurrentRunner:
             self._caller.send_results(Frame(Kind.CLOSING, frame.chunk, frame.batch, place, rank=frame.rank))
 
     def _may_begin(self, job: _Job) -> bool:
-        frame, failures = job.frame, self._caller.failures
+        frame = job.frame
+        failures = self._caller.failures
         if self._is_doomed() or (frame.chunk, job.place) >= self._end or frame.chunk == self._refused:
             return False
         if job.is_last_attempt and failures.refuse_concurrent(job.task.name, job.metadata):
@@ -224,8 +228,10 @@ class ConcurrentRunner:
             asyncio.get_running_loop().call_soon(garbage.collect)
 
     async def _measure(self, job: _Job) -> _Ended:
-        began_s, stuck = perf_counter(), False
-        share_s, cpu_us = self._shares.change(1, began_s), total_cpu_us()
+        began_s = perf_counter()
+        stuck = False
+        share_s = self._shares.change(1, began_s)
+        cpu_us = total_cpu_us()
         if self._caller.cancelled(job.frame.batch, job.place):
             outcome: bytes | Fault = job_cancelled(job.place, job.frame.rank)
         elif job.task.is_coroutine:
@@ -244,10 +250,13 @@ class ConcurrentRunner:
         return _Ended(job, now_s - began_s, outcome, stuck, began_s, share_s, cpu_us)
 
     async def _await(self, job: _Job) -> bytes | Fault:
-        key, stack = (job.frame.batch, job.place), ""
+        key = (job.frame.batch, job.place)
+        stack = ""
         running = Running(self._calling.origin, (job.metadata,), job.reporter, job.place, task=job.task.name)
         running.task = job.task
-        coroutine, work, is_late = _this_task(), AttemptWork(), False
+        coroutine = _this_task()
+        work = AttemptWork()
+        is_late = False
         self._coroutines[key] = coroutine, running
 
         def expire() -> None:
@@ -289,7 +298,8 @@ class ConcurrentRunner:
 
     async def _stop_work(self, job: _Job, work: AttemptWork) -> None:
         """Stop what a cancelled coroutine has started, so that it does not run beside the job's next attempt."""
-        loop, deadline_s = asyncio.get_running_loop(), perf_counter() + WORK_END_S
+        loop = asyncio.get_running_loop()
+        deadline_s = perf_counter() + WORK_END_S
         work.kill_subprocesses()
         while (work.is_running or work.killed) and perf_counter() < deadline_s:
             await asyncio.sleep(WORK_END_S / 10)
@@ -309,7 +319,8 @@ class ConcurrentRunner:
 
     async def _call_in_thread(self, job: _Job) -> tuple[bytes | Fault, bool]:
         """Run a job in a thread. Return its outcome, and whether the thread is still running after a timeout."""
-        name, loop = job.task.name, asyncio.get_running_loop()
+        name = job.task.name
+        loop = asyncio.get_running_loop()
         if name not in self._threads:
             self._threads[name] = ThreadPoolExecutor(job.task.concurrency, thread_name_prefix=name)
         thread: list[int] = []
@@ -354,7 +365,8 @@ class _EndedJobs:
 
     def send(self) -> None:
         with self._lock:
-            ended, self._ended = self._ended, []
+            ended = self._ended
+            self._ended = []
         if not ended:
             return
         # Sort by job index, so that the supervisor can report consecutive jobs to the broker together.
@@ -374,11 +386,14 @@ class _EndedJobs:
 def _runs_of(ended: list[_Ended]) -> BatchRuns:
     """Return the run records of jobs that are sorted by batch and index. Adjacent tiny jobs share a record."""
     found: list[tuple[int, Run]] = []
-    now_s, peak = perf_counter(), meter.peak_bytes() if any(each.seconds >= MEASURED_S for each in ended) else None
+    now_s = perf_counter()
+    peak = meter.peak_bytes() if any(each.seconds >= MEASURED_S for each in ended) else None
     at = 0
     while at < len(ended):
         job, seconds, _, _, began_s, charged_s, cpu_us = ended[at]
-        batch, count, began_us = job.frame.batch, 1, wall_us(began_s, now_s)
+        batch = job.frame.batch
+        count = 1
+        began_us = wall_us(began_s, now_s)
         if seconds >= MEASURED_S:
             run = Run(job.place, 1, began_us, int(1e6 * seconds), SHARED, int(1e6 * charged_s), max(0, cpu_us), peak)
         else:
@@ -388,7 +403,8 @@ def _runs_of(ended: list[_Ended]) -> BatchRuns:
                     job.place + count,
                 ):
                     break
-                count, charged_s = count + 1, charged_s + other.charged_s
+                count = count + 1
+                charged_s = charged_s + other.charged_s
             run = Run(job.place, count, began_us, int(1e6 * charged_s), IN_TURN)
         found.append((batch, run))
         at += count
@@ -418,7 +434,8 @@ def _stack_of_thread(thread: int) -> str:
 
 
 def _over_time(job: _Job, stack: str) -> Fault:
-    message, rank = over_time(job.frame.seconds), job.frame.rank
+    message = over_time(job.frame.seconds)
+    rank = job.frame.rank
     text = with_stacks(f"Timeout: {message}\n", {rank: stack} if stack else {})
     return Fault(job.place, pack_error("Timeout", message, rank, text))
 

@@ -97,7 +97,8 @@ class CountedCalls:
         self._receives_max = 2 * len(self._receives) + RECEIVES_KEPT
 
     def _collective(self, name: str, method: Method) -> Method:
-        intracomm, spelling = self._mpi.Intracomm, method.__name__
+        intracomm = self._mpi.Intracomm
+        spelling = method.__name__
         position = ROOTS[name][spelling != name] if name in ROOTS else None
 
         @wraps(method)
@@ -118,8 +119,10 @@ class CountedCalls:
         return call
 
     def _point_to_point(self, dest: int | None, source: int | None, method: Method) -> Method:
-        nobody, request = self._mpi.PROC_NULL, self._mpi.Request
-        may_find_nothing, only_sends = method.__name__.lower() == "improbe", dest is not None and source is None
+        nobody = self._mpi.PROC_NULL
+        request = self._mpi.Request
+        may_find_nothing = method.__name__.lower() == "improbe"
+        only_sends = dest is not None and source is None
 
         @wraps(method)
         def call(comm: Any, /, *args: Any, **kwargs: Any) -> Any:

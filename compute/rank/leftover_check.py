@@ -27,7 +27,8 @@ def has_unread_messages(mpi: Any, comm: Any, carrier: Any) -> bool:
     never overtake each other. So every rank sends an empty marker to every rank, and probes when all markers are there.
     A marker that is delivered but does not arrive was taken by a receive that the task has left open.
     """
-    tag, ranks = _marker_tag(mpi), range(comm.Get_size())
+    tag = _marker_tag(mpi)
+    ranks = range(comm.Get_size())
     receives = [comm.Irecv(_NOTHING, rank, tag) for rank in ranks]
     for send in [comm.Issend(_NOTHING, rank, tag) for rank in ranks]:
         wait(send)
@@ -85,8 +86,10 @@ class Windows:
 
     def pile_up(self) -> bool:
         # A freed window is false. The windows of a single job may be a table that is shared with later jobs.
-        old, new = [*filter(None, self._old)], [*filter(None, self._new)]
-        self._old, self._new = old + new, []
+        old = [*filter(None, self._old)]
+        new = [*filter(None, self._new)]
+        self._old = old + new
+        self._new = []
         return bool(old and new)
 
     def _noting(self, creator: Any) -> Any:
@@ -101,7 +104,8 @@ class MpiSettings:
     """Reads the settings of MPI that would outlast a job. Create only one in a process."""
 
     def __init__(self, mpi: Any) -> None:
-        self._mpi, self._lasting = mpi, (mpi.COMM_WORLD, mpi.COMM_SELF)
+        self._mpi = mpi
+        self._lasting = (mpi.COMM_WORLD, mpi.COMM_SELF)
         self._calls = {"buffers": 0, "hints": 0}  # These settings cannot be read cheaply, so their changes are counted.
         mpi.Attach_buffer = self._counting("buffers", 1, mpi.Attach_buffer)
         mpi.Detach_buffer = self._counting("buffers", -1, mpi.Detach_buffer)

@@ -15,7 +15,8 @@ SLEEP_MAX_S = 0.02
 
 def exchange(carrier: Any, *numbers: int) -> list[Sequence[int]]:
     """Exchange `numbers` among all ranks. For each number, return the sequence of its values on all ranks."""
-    own, found = array("q", numbers), array("q", numbers) * carrier.Get_size()
+    own = array("q", numbers)
+    found = array("q", numbers) * carrier.Get_size()
     wait(carrier.Iallgather(own, found))
     return [found[start :: len(numbers)] for start in range(len(numbers))]
 

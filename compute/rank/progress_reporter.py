@@ -63,7 +63,9 @@ class ReportSender:
         with self.lock, suppress(OSError):  # If the supervisor has exited, this process is about to be killed anyway.
             if self._timer is not None:
                 self._timer.cancel()
-            reports, self._reports, self._timer = self._reports, {}, None
+            reports = self._reports
+            self._reports = {}
+            self._timer = None
             self._due_s = time.monotonic() + INTERVAL_S
             for batch, by_place in reports.items():
                 self._send(Frame(Kind.REPORTS, batch=batch, size=len(by_place), payload=pack_reports(by_place)))

@@ -105,7 +105,8 @@ class RecentFailures:
     def take_harmless(self) -> list[Harmless]:
         """Return the failures that this process has found to be harmless since the last call."""
         with self._lock:
-            found, self._found = self._found, []
+            found = self._found
+            self._found = []
         return found
 
     def may_harm(self, task: str, queue: str = "", offset: int = 0) -> bool:
@@ -156,7 +157,8 @@ class RecentFailures:
             before = len(self.doubts)
             for task, doubt in [*self.doubts.items()]:
                 if self._survived.get(task, 0) >= doubt.number:
-                    doubt.number, doubt.rounds = self.count, doubt.rounds + 1
+                    doubt.number = self.count
+                    doubt.rounds = doubt.rounds + 1
                 if doubt.rounds >= ROUNDS_MAX:
                     self._excused[task] = self.count
                 if not self.may_harm(task):

@@ -50,7 +50,9 @@ class WorldGuard:
     @contextmanager
     def calling(self, size: int) -> Iterator[None]:
         """Watch a call on `size` ranks. It fails even if a library catches the exception and continues."""
-        outer, self._job_size = self._job_size, size  # The hooks of a task are watched around its call.
+        # The hooks of a task are watched around its call.
+        outer = self._job_size
+        self._job_size = size
         self.place = self.place if outer else self._at_import
         try:
             self._check()

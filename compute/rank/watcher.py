@@ -179,7 +179,8 @@ class Watcher:
 
     def _start(self, start: RankStart) -> None:
         """Create the rank's local files, and send it the environment variables that it is waiting for."""
-        folder, pool = Path(tempfile.mkdtemp(prefix=FOLDER_PREFIX)), PoolSettings.from_environment()
+        folder = Path(tempfile.mkdtemp(prefix=FOLDER_PREFIX))
+        pool = PoolSettings.from_environment()
         # Each host has its own monotonic clock, so convert the deadlines.
         later_s = time.monotonic() - start.monotonic_s
         ending = Ending(*(each_s + later_s for each_s in pool.ending))
@@ -219,7 +220,8 @@ class Watcher:
     def _kill(self) -> None:
         if self._status is not None:
             return  # The rank has been reaped, so its pid may already belong to another process.
-        self._killed, self._kill_s = True, math.inf
+        self._killed = True
+        self._kill_s = math.inf
         os.kill(self._rank, signal.SIGSTOP)  # A rank that is starting must create no file after the last scan.
         self._files |= mpi_files.files_of([self._rank])
         os.kill(self._rank, signal.SIGKILL)
@@ -235,7 +237,8 @@ class Watcher:
         self._status = os.waitstatus_to_exitcode(os.waitpid(self._rank, 0)[1])
 
     def _report_silence(self) -> None:
-        here, where = socket.gethostname(), self._link.endpoint
+        here = socket.gethostname()
+        where = self._link.endpoint
         if self._pool is None:
             hint = "if this host cannot reach that address, start the pool with another `--address`"
             text = f"{here}: the pool does not answer at {where}; {hint}"

@@ -51,7 +51,8 @@ class FailureLog:
     def flush(self) -> None:
         """Log how many failures were suppressed since the last call."""
         with self._lock:
-            count, self._left_out = self._left_out, 0
+            count = self._left_out
+            self._left_out = 0
         if count:
             with unlogged():
                 log.error("%d more failed attempts were left out of this log: `penstock job list` shows them", count)
@@ -68,7 +69,8 @@ class FailureLog:
             self._left_out += 1
             if self._left_out == 1:
                 timer = threading.Timer(self._until_s - now_s, self.flush)
-                timer.name, timer.daemon = "penstock failures", True
+                timer.name = "penstock failures"
+                timer.daemon = True
                 timer.start()
             return False
 

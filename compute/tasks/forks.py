@@ -56,7 +56,12 @@ def end_child(error: BaseException | None) -> NoReturn:
     """Exit a child process that has left the user's code, with or without an exception."""
     code = 0
     if isinstance(error, SystemExit):
-        code = error.code if isinstance(error.code, int) else 0 if error.code is None else 1
+        if isinstance(error.code, int):
+            code = error.code
+        elif error.code is None:
+            code = 0
+        else:
+            code = 1
         if isinstance(error.code, str):
             sys.stderr.write(f"{error.code}\n")
     elif error is not None:

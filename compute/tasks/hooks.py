@@ -125,7 +125,8 @@ class Hooks:
         self._adopted = 0
         self._thread = threading.get_ident()
         if runner is not None:  # Another thread runs its loop.
-            self.runner, self._thread = runner, 0
+            self.runner = runner
+            self._thread = 0
         self._open = ExitStack()
 
     @cached_property
@@ -214,7 +215,9 @@ class _InLoop:
     """
 
     def __init__(self, manager: Any, loop: asyncio.AbstractEventLoop, runs_loop: bool) -> None:
-        self._manager, self._loop, self._runs_loop = manager, loop, runs_loop
+        self._manager = manager
+        self._loop = loop
+        self._runs_loop = runs_loop
         self._entered: Future[Context] = Future()
         self._leaving: Future[tuple[Any, Any, Any]] = Future()
         self._left: Future[bool] = Future()

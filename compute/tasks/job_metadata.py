@@ -60,7 +60,8 @@ class BatchMetadata(NamedTuple):
         spans: list[Span] = []
         place = 0
         for offset, count, attempt, lease, published_ms, failures in self.spans:
-            low, high = max(first, place), min(end, place + count)
+            low = max(first, place)
+            high = min(end, place + count)
             if low < high:
                 spans.append((offset + low - place, high - low, attempt, lease, published_ms, failures))
             place += count

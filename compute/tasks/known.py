@@ -104,7 +104,9 @@ def job_name(task: AnyTask) -> str:
     """Return the task name for the jobs of a task, or "" if no name tells it from a namesake."""
     if task.named or len(_unnamed.get((task.queue, task.name), ())) < 2 or _is_stub(task):
         return str(task.name)
-    own, home, name = _variable_of(task), task._home, str(task.name)
+    own = _variable_of(task)
+    home = task._home
+    name = str(task.name)
     for other in _alive(task.queue, task.name):
         is_outdated = other._home.run is not other._home.namespace.get("__spec__")
         if other.function == task.function or is_outdated or _is_stub(other) or not (theirs := _variable_of(other)):
@@ -123,7 +125,8 @@ def _alive(queue: str, name: str) -> list[AnyTask]:
 
 def _variable_of(task: AnyTask) -> str | None:
     """Return the variable of its home that holds a task, or else the qualified name of the task's function."""
-    namespace, qualified = task._home.namespace, str(getattr(task, "__qualname__", task.name))
+    namespace = task._home.namespace
+    qualified = str(getattr(task, "__qualname__", task.name))
     is_plain = "<locals>" not in qualified and _globals_of(task) is namespace and not inspect.ismethod(task.function)
     if is_plain and (namespace.get(qualified, task) is task or "__file__" not in namespace):
         return qualified

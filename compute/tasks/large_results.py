@@ -30,7 +30,9 @@ def store(connection: Connection, job: JobMetadata, buffers: Sequence[Buffer], m
     Wait through an outage or a full disk, because the value may have taken hours. With `may_give_up`, return None
     instead. Also return None if the broker is too old.
     """
-    size, files, has_warned = parts.size_of(buffers), files_of(connection), False
+    size = parts.size_of(buffers)
+    files = files_of(connection)
+    has_warned = False
     if not parts.has_values(connection):
         return None
     if files is None and size > connection.session.max_body:
@@ -74,10 +76,12 @@ def stored(
 
 def _wait_for_reader(files: Files, size: int) -> None:
     """Wait while the disk is short of space, and the program keeps freeing some by reading earlier results."""
-    seen, end_s = None, 0.0
+    seen = None
+    end_s = 0.0
     while files.room_bytes() < size:
         if (names := {*os.listdir(files.directory)}) != seen:
-            seen, end_s = names, time.monotonic() + DRAIN_S
+            seen = names
+            end_s = time.monotonic() + DRAIN_S
         if time.monotonic() > end_s:
             return
         time.sleep(LOOK_S)

@@ -32,9 +32,11 @@ def local_call(task: Any, called: Any) -> tuple[Any, Callable[..., Any]]:
 
 
 def _checked(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[Sequence[Any], dict[str, Any]]:
-    signature, parameters = task._signature, task._parameters
+    signature = task._signature
+    parameters = task._parameters
     if task.batch and not task.collective:
-        first, rest = "" if args else next(iter(signature_of(task.function).parameters), ""), {**kwargs}
+        first = "" if args else next(iter(signature_of(task.function).parameters), "")
+        rest = {**kwargs}
         given = args or (rest.pop(first, None),)
         if (args and signature is None) or _are_jobs(given[0], signature):
             return given, rest  # This is a direct call with a list of jobs, and not one job.

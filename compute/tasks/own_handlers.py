@@ -22,7 +22,9 @@ from .ending import pool_stop
 
 # Slurm signals one process after the other. So in a batch job, a value is held back for a share of the time for which
 # a signal could have spoiled it, within these bounds.
-HELD_SHARE, HELD_MIN_S, HELD_MAX_S = 0.05, 0.01, 0.2
+HELD_SHARE = 0.05
+HELD_MIN_S = 0.01
+HELD_MAX_S = 0.2
 BLIND_S: Final = 1.0  # After so long without a sample, any handler may have been installed in the meantime.
 _WATCHED: Final = {signal.SIGTERM, *WARNINGS} - {system.STACK_SIGNAL}
 _handler_in_c: Final = ctypes.PYFUNCTYPE(ctypes.c_size_t, ctypes.c_int)(("PyOS_getsig", ctypes.pythonapi))
@@ -40,12 +42,13 @@ class HandlerWatch:
     def look(self, calls: Sequence[Running]) -> None:
         now_s = time.monotonic()
         before_s = max(self._sampled_s, now_s - meter.running_s)
-        for number in _WATCHED if calls else ():
-            is_foreign = signal.getsignal(number) not in self._usual or _handler_in_c(number) not in self._usual
-            if is_foreign or (number in NOTICES and now_s - before_s > BLIND_S):
-                for call in calls:
-                    call.handled_since_s = {number: before_s, **(call.handled_since_s or {})}
-                    call.handles_signals |= is_foreign
+        if calls:
+            for number in _WATCHED:
+                is_foreign = signal.getsignal(number) not in self._usual or _handler_in_c(number) not in self._usual
+                if is_foreign or (number in NOTICES and now_s - before_s > BLIND_S):
+                    for call in calls:
+                        call.handled_since_s = {number: before_s, **(call.handled_since_s or {})}
+                        call.handles_signals |= is_foreign
         self._sampled_s = now_s
 
     def check(self, call: Running) -> None:

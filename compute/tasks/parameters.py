@@ -64,7 +64,8 @@ class Parameters:
 
         `count` is the number of arguments that the submitter gave by position, if the job says so.
         """
-        named, values = dict(arguments), []
+        named = dict(arguments)
+        values = []
         rest = named.pop(self.rest, ()) if self.rest else ()
         given = [at for at, each in enumerate(self.places, 1) if each.name in named]
         if type(count) is not int or not (count or self.guesses_positions):
@@ -87,7 +88,8 @@ class Parameters:
 
     def _of(self, function: Any) -> list[Parameter]:
         """Return the parameters of a callable, and record what its wrappers need."""
-        inner, body = inner_of(function), body_of(function)
+        inner = inner_of(function)
+        body = body_of(function)
         if inner is None:
             found = [*signature_of(function).parameters.values()]
             if body is not None and (body.__closure__ or body is not function) and _starred(found)[0]:
@@ -119,14 +121,19 @@ class Parameters:
         # A copy has none of the attributes with which a wrapper imitates the signature of another function.
         bare = type(body)(body.__code__, {}, None, body.__defaults__, body.__closure__)
         bare.__kwdefaults__ = body.__kwdefaults__
-        own, attributes = [*signature_of(bare).parameters.values()], getattr(wrapper, "__dict__", {})
+        own = [*signature_of(bare).parameters.values()]
+        attributes = getattr(wrapper, "__dict__", {})
         args, kwargs = _starred(own)
         if body is type(wrapper).__call__:
-            attributes, own = {**attributes, own[0].name: wrapper}, _without_first(own, 1)
+            attributes = {**attributes, own[0].name: wrapper}
+            own = _without_first(own, 1)
         elif body is not wrapper:  # `wrapt` calls wrapper(wrapped, instance, args, kwargs).
             if len(own) < 4:
                 return found
-            attributes, args, kwargs, own = {own[0].name: inner}, own[2].name, own[3].name, []
+            attributes = {own[0].name: inner}
+            args = own[2].name
+            kwargs = own[3].name
+            own = []
         code = WrapperCode(body, args, kwargs, inner, attributes)
         if body.__globals__.get("__name__") in ("unittest.mock", "mock.mock"):  # `patch` appends its mocks to `args`.
             patches = getattr(wrapper, "patchings", ())
@@ -135,7 +142,9 @@ class Parameters:
             self._wrappers = []  # This library gives every call the same form.
             code.needs_positions = code.needs_names = code.sees_form = False
         if args is None:  # The wrappers further in get the same call, however this wrapper gets its arguments.
-            self._wrappers, code.needs_positions, code.needs_names = [], False, True
+            self._wrappers = []
+            code.needs_positions = False
+            code.needs_names = True
         self._wrappers.append(code)
         annotations = {each.name: each.annotation for each in found}
         mine = {p.name: p.replace(annotation=annotations.get(p.name, p.empty)) for p in own if p.kind not in _STARRED}

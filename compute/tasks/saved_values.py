@@ -156,9 +156,11 @@ class SavedValues:
         self, origin: JobOrigin, job: JobMetadata, comm: Any = None, inputs: Callable[..., bytes] = lambda *_: b"",
         call: int | None = None, check_signals: Callable[..., None] = lambda *_: None,
     ) -> None:  # fmt: skip
-        self.call, self._check_signals = call, check_signals
+        self.call = call
+        self._check_signals = check_signals
         self.is_used = False  # Whether the broker has a value of this call.
-        self._inputs, self._kept_inputs = inputs, b""
+        self._inputs = inputs
+        self._kept_inputs = b""
         self.first_id: str = (job.headers or {}).get(FIRST_JOB) or f"{job.queue}/{job.offset}"
         self.first_id += "" if call is None else f"#{call}"
         self.is_of_study = STUDY in (job.headers or {})
@@ -169,7 +171,8 @@ class SavedValues:
         self._origin = origin
         self._job = job
         self._queue: QueueRef | None = None  # The queue that answered the first read.
-        self._comm, self._ranks_differ = comm, False
+        self._comm = comm
+        self._ranks_differ = False
         self._is_new = not job.may_have_saved
         self._names: set[str] = set()  # The names of the values that this attempt of the job has saved.
         # The names of the `CurrentJob.step` calls that this attempt has run or is running, each with the value that
@@ -257,7 +260,11 @@ class SavedValues:
         from .rank_values import OF_SAVE, OF_STEP, ranks_differ  # Imported late to keep startup fast.
 
         self._ranks_differ = ranks_differ(self._comm, step, value)
-        return (OF_STEP.format(step) if step else OF_SAVE) if self._ranks_differ and not self._comm.Get_rank() else ""
+        if self._ranks_differ and not self._comm.Get_rank():
+            if step:
+                return OF_STEP.format(step)
+            return OF_SAVE
+        return ""
 
     def keep_first_id(self) -> None:
         """Make sure that the next run of a study continues this call, even if the call dies in its first step."""
@@ -364,7 +371,10 @@ class SavedValues:
             return
         from ...client.connection.operations import save_value  # Imported late to keep startup fast.
 
-        job, patience_s, name, self.is_used = self._job, 0.0, self._stored_name(name), True
+        job = self._job
+        patience_s = 0.0
+        name = self._stored_name(name)
+        self.is_used = True
         while True:
             asked_s = time.monotonic()
             try:
@@ -399,7 +409,8 @@ class SavedValues:
                 answer = (act(), "")
             # Do not raise yet, because the other ranks are waiting for the broadcast below.
             except BaseException as exception:
-                error, answer = exception, (None, f"{type(exception).__name__}: {exception}")
+                error = exception
+                answer = (None, f"{type(exception).__name__}: {exception}")
         value, why = self._comm.bcast(answer, root=0)
         if error is not None:
             raise error

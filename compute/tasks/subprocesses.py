@@ -98,7 +98,9 @@ class SubprocessWatch:
         self._processes = processes
         self._look_at_orphans(now_s)
         if (usage := _usage_of_children()) != self._usage:
-            self._usage, self._alive_s, self._exit_s = usage, now_s, now_s
+            self._usage = usage
+            self._alive_s = now_s
+            self._exit_s = now_s
         elif self._is_watching and system.has_children():
             self._alive_s = now_s
         elif now_s > self._alive_s + APART_S:
@@ -148,8 +150,10 @@ def _orphans(has_daemons: bool) -> dict[int, int]:
     A daemon leaves that group, and nothing shows who has started it. So `has_daemons` adds all of the user's programs
     that are younger than this process, and that one of its ancestors may have adopted.
     """
-    own, found = os.getpid(), {}
-    ancestors, own_start = [os.getppid()], _start_of(own)
+    own = os.getpid()
+    found = {}
+    ancestors = [os.getppid()]
+    own_start = _start_of(own)
     while has_daemons and (parent := system.parent_of(ancestors[-1])):
         ancestors.append(parent)
     for pid in {*system.pids()} - {own}:

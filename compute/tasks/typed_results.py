@@ -101,7 +101,9 @@ class Decoder:
     """
 
     def __init__(self, returns: Converter | None, is_typed: bool, signature: Signature | None) -> None:
-        self.returns, self._is_typed, self._signature = returns, is_typed, signature
+        self.returns = returns
+        self._is_typed = is_typed
+        self._signature = signature
         self._has_plain_enum = not is_typed and returns is not None and returns.names_plain_enum
         self._may_warn_of_enum = self._has_plain_enum
         self._may_warn_of_class = returns is not None and returns.names_lost_class
@@ -139,7 +141,8 @@ class Decoder:
             plain = values.unpack(data)
             return self.returns.restore(plain, SOFTLY_MARKED_RESULT.classes) if has_soft_mark else plain
 
-        plain, is_converted = values.unpack_marked(data), values.is_marked(data)
+        plain = values.unpack_marked(data)
+        is_converted = values.is_marked(data)
         is_plain = not is_converted and not has_soft_mark and _can_be_marked(plain)
         if is_plain and not self._is_typed:
             return plain

@@ -44,7 +44,8 @@ def body_of(wrapper: Any) -> FunctionType | None:
 
 def is_async(function: Any) -> bool:
     """Return whether a call returns a coroutine, which it does not if a wrapper runs an event loop of its own."""
-    body, inner = body_of(function), inner_of(function)
+    body = body_of(function)
+    inner = inner_of(function)
     if inspect.iscoroutinefunction(body) or inspect.iscoroutinefunction(function):
         return True
     return inner is not None and not (body and _RUN_A_LOOP & {*body.__code__.co_names}) and is_async(inner)
@@ -52,7 +53,8 @@ def is_async(function: Any) -> bool:
 
 def is_generator(function: Any) -> bool:
     """Return whether a call returns a generator, which it does not if a wrapper collects the items."""
-    body, inner = body_of(function), inner_of(function)
+    body = body_of(function)
+    inner = inner_of(function)
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         return True
     return inner is not None and not (body and _COLLECTING & {*body.__code__.co_names}) and is_generator(inner)
@@ -79,16 +81,19 @@ class WrapperCode:
         self.consumed: set[str | None] = set()  # The keys that it removes. None stands for a computed key.
         self.supplied: set[str] = set()  # The strings that may name an argument that it adds.
         self.adds_unknown = False  # Whether it may add other arguments too.
-        self._inner, self._depth = inner, depth
+        self._inner = inner
+        self._depth = depth
         self._flow = flow = Flow(body, inner, self._follow)
         known = {**body.__globals__, **attributes}
         for name, cell in zip(body.__code__.co_freevars, body.__closure__ or (), strict=True):
             with suppress(ValueError):  # The variable has no value yet.
                 known[name] = cell.cell_contents
         steps = [*_steps(body.__code__, {args: "ARGS", kwargs: "KWARGS"}, known, attributes), *[Step("")] * 4]
-        tested, flowing = set(), [*steps]
+        tested = set()
+        flowing = [*steps]
         for at, step in enumerate(steps):
-            before, after = steps[at - 1], steps[at + 1 :]
+            before = steps[at - 1]
+            after = steps[at + 1 :]
             if step.op in BOTH and "JUMP" in after[0].op and "_IF_" in after[0].op and "OR_POP" not in after[0].op:
                 tested.add(step.op)
                 flowing[at] = Step("VALUE", effect=1)
@@ -119,14 +124,16 @@ class WrapperCode:
             flow.use(Value(holds=BOTH))  # The instructions may mean anything, so the user is asked.
         flow.makes_key |= bool(tested)
         self.forwards = STAR_CALL in ops
-        self.needs_positions, self.needs_names = "ARGS" in flow.needs, "KWARGS" in flow.needs
+        self.needs_positions = "ARGS" in flow.needs
+        self.needs_names = "KWARGS" in flow.needs
         self.sees_form = bool(flow.needs) or flow.makes_key  # Whether `f(1)` and `f(x=1)` may have different results.
         self.passed = flow.passed
         self.keeps_order &= all(flow.in_order or [not self.needs_positions]) and args not in flow.replaced
 
     def _follow(self, helper: FunctionType, given: Sequence[Value], is_spread: bool) -> Value | None:
         """Record what a function that gets both variables does. Return its result, or None if that is unknown."""
-        own, count = inspect.getargs(helper.__code__), helper.__code__.co_argcount
+        own = inspect.getargs(helper.__code__)
+        count = helper.__code__.co_argcount
         bound = dict(zip(own.args[:count], given, strict=False))
         names = {each.holds: name for name, each in bound.items() if each.holds}
         if self._depth == _DEPTH_MAX or not (is_spread or len(names) == sum(bool(each.holds) for each in given) == 2):
@@ -160,12 +167,16 @@ class WrapperCode:
         if after[0].op == "DICT_MERGE":
             return True
         if after[0].op == "ATTRIBUTE":
-            key, action = after[1], after[0].value
+            key = after[1]
+            action = after[0].value
         elif after[0].op == "CONTAINS_OP":
-            key, action = before, "get"
+            key = before
+            action = "get"
         else:
-            key, action = after[0], after[1].op
-        adds, removes = action in ("setdefault", "STORE_SUBSCR"), action in ("pop", "DELETE_SUBSCR")
+            key = after[0]
+            action = after[1].op
+        adds = action in ("setdefault", "STORE_SUBSCR")
+        removes = action in ("pop", "DELETE_SUBSCR")
         name = key.value if key.op == "VALUE" and type(key.value) is str else None
         if removes:
             self.consumed.add(name)
@@ -208,7 +219,8 @@ def _steps(
 ) -> Iterator[Step]:
     """Yield the steps of a function, and then the steps of the functions that are defined inside it."""
     for each in dis.get_instructions(code):
-        op, value = "BINARY_SUBSCR" if each.argrepr == "[]" else each.opname, each.argval
+        op = "BINARY_SUBSCR" if each.argrepr == "[]" else each.opname
+        value = each.argval
         effect = -1 - value if op == "CALL" else dis.stack_effect(each.opcode, each.arg, jump=False)
         effect = -1 if op == "RETURN_VALUE" else effect  # Python 3.14 reports 0.
         if op.startswith((*_LOADS, "STORE_FAST", "STORE_DEREF")):

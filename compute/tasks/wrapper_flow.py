@@ -151,7 +151,9 @@ class Flow:
                 self.replaced.add(step.name)
 
     def _computed(self, step: Step, taken: Sequence[Value]) -> Value:
-        op, result, first = step.op, merged(taken), taken[0]
+        op = step.op
+        result = merged(taken)
+        first = taken[0]
         if op in ("BUILD_LIST", "BUILD_TUPLE", "BUILD_MAP", "BUILD_CONST_KEY_MAP"):
             return result._replace(items=(*taken,))
         if op in ("LIST_EXTEND", "DICT_MERGE"):
@@ -167,8 +169,11 @@ class Flow:
         return _UNKNOWN
 
     def _call(self, callee: Value, given: Sequence[Value], is_spread: bool, has_names: bool) -> Value:
-        function, name, library = callee.known, callee.name, library_of(callee.known)
-        result, carriers = merged([callee, *given]), [each for each in given if each.holds]
+        function = callee.known
+        name = callee.name
+        library = library_of(callee.known)
+        result = merged([callee, *given])
+        carriers = [each for each in given if each.holds]
         places = given[0].items if is_spread else given
         is_whole = result.holds == BOTH and all(each.is_whole for each in carriers)
         is_standard = library in sys.stdlib_module_names
@@ -190,7 +195,8 @@ class Flow:
             if not issubclass(type(function), (FunctionType, MethodType, type)):
                 function = _attribute(function, "__call__")
             if type(function) is MethodType:
-                places, function = [Value(function.__self__), *places], function.__func__
+                places = [Value(function.__self__), *places]
+                function = function.__func__
             if type(function) is FunctionType and (found := self._follow(function, places, is_spread)) is not None:
                 return found
         if name in _LOGGING or (name in _BINDING and is_whole):

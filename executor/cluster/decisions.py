@@ -44,12 +44,16 @@ class Wanted(NamedTuple):
 
 def wanted(settings: Allocator, nodes: Nodes, learned: Learned, alive: Sequence[Allocation], seen: Seen) -> Wanted:
     """Compare the allocations of a program with its calls. Wide calls come first, or they might wait forever."""
-    kinds, now_ms = fitting(seen.demand, nodes), seen.now_ms
+    kinds = fitting(seen.demand, nodes)
+    now_ms = seen.now_ms
     # All pools of a larger allocation may be stopping only because it is about to join its nodes in another way.
     free = {each: each.nodes for each in alive if each.is_useful or (each.nodes > 1 and not each.reason)}
-    budget, submit, is_blocked = settings.max_nodes - sum(each.nodes for each in alive), list[int](), False
+    budget = settings.max_nodes - sum(each.nodes for each in alive)
+    submit = list[int]()
+    is_blocked = False
     for kind, width in (each for each in kinds if each[1] > 1):
-        calls, seconds = kind.ready + kind.leased, estimated(kind, learned, now_ms).seconds_each
+        calls = kind.ready + kind.leased
+        seconds = estimated(kind, learned, now_ms).seconds_each
         calls = calls if seconds is None else min(calls, ceil(calls * seconds / EAGER_HORIZON_S) or 1)
         for number in range(min(calls, settings.max_nodes // width)):
             needed_ms = settings.save_ms + (0 if number < kind.leased else 1000 * longest_s(kind, settings))
@@ -84,7 +88,8 @@ def released(
     """
     widths = [width for kind, width in fitting(demand, nodes) if kind.ready]
     is_quiet = not any(kind.leased for kind in demand)  # This is certain, whereas the reports of pools are a bit old.
-    found, kept = [], sum(each.nodes for each in alive if not each.reason)
+    found = []
+    kept = sum(each.nodes for each in alive if not each.reason)
     for each in (it for it in alive if it.tag in idle_ms and not it.reason):
         is_in_the_way = widths and (
             (is_quiet and min(widths) > each.nodes) or min(idle_ms[each.tag], unused_ms) >= UNUSED_MS
@@ -109,8 +114,11 @@ def arranged(
 ) -> tuple[list[tuple[int, ...]], list[Pool]]:
     """Return the nodes of each pool that an allocation should start, and the pools that should finish and exit."""
     staying = sorted((each for each in pools if not each.is_leaving), key=lambda each: not each.is_busy)
-    sizes, missing, room = Counter(len(each.nodes) for each in staying), list[int](), len(usable)
-    ready, leased = Counter[int](), Counter[int]()
+    sizes = Counter(len(each.nodes) for each in staying)
+    missing = list[int]()
+    room = len(usable)
+    ready = Counter[int]()
+    leased = Counter[int]()
     for kind, width in kinds:
         ready[width] += kind.ready
         leased[width] += kind.leased

@@ -55,7 +55,10 @@ class Lead:
     """The pools of the batch job `tag`, which has the nodes `own`. Call `turn` several times a second."""
 
     def __init__(self, run: Run, client: Client, tag: str, own: list[Node]) -> None:
-        self._run, self._client, self._tag, self._own = run, client, tag, own
+        self._run = run
+        self._client = client
+        self._tag = tag
+        self._own = own
         self._table, self._log = client.table(TABLE), run.log_of(tag)
         self._children: list[_Child] = []
         self._usable = [*range(len(own))]
@@ -128,7 +131,9 @@ class Lead:
         self._table.put(f"orders/{child.id}", order)
 
     def _start(self, numbers: tuple[int, ...]) -> None:
-        run, id, nodes = self._run, secrets.token_hex(4), [self._own[number] for number in numbers]
+        run = self._run
+        id = secrets.token_hex(4)
+        nodes = [self._own[number] for number in numbers]
         cpus = nodes[0].cpus if len(nodes) == 1 else self._nodes.room.cores
         hosts = ",".join(f"{each.name}:{run.settings.ranks or each.cpus}" for each in nodes) if len(nodes) > 1 else ""
         command = [

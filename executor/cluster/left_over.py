@@ -34,8 +34,9 @@ def cancel_left_over(study: Path) -> None:
         except ManagerFailed as error:
             log.warning("the batch jobs %s may still exist: %s", ", ".join(own), error.message)
             continue
-        for file in files if not own or shutil.which(manager.CANCEL) else ():
-            file.unlink()
+        if not own or shutil.which(manager.CANCEL):
+            for file in files:
+                file.unlink()
 
 
 def cancel(manager: Manager, jobs: Sequence[str]) -> None:

@@ -31,7 +31,9 @@ from .setup import path_after_setup
 LOOK_S: Final = 0.25
 REACH_S: Final = 20.0  # How long a new pool tries to reach the program.
 SILENCE_S: Final = 25.0  # A pool exits if it has not reached the program for this long.
-GRACE_S, SAVE_S = 10.0, 2.0  # The time for calls to save their state, in an allocation and in the program's own job.
+# The time for calls to save their state, in an allocation and in the program's own job.
+GRACE_S = 10.0
+SAVE_S = 2.0
 PATH_BYTES_MAX: Final = 30  # A longer temporary directory leaves no room for the names of sockets.
 UNREACHABLE: Final = (
     "a firewall may keep the nodes from reaching the program: pass a port that they may use as "
@@ -48,7 +50,8 @@ def run_node_pool(run: Run, tag: str, id: str, cpus: int, hosts: str = "") -> No
     directory = tempfile.tempdir = tempfile.mkdtemp(
         prefix="penstock-", dir=usual if len(usual) <= PATH_BYTES_MAX else "/tmp"
     )
-    settings, status = run.settings, 1
+    settings = run.settings
+    status = 1
     config = PoolConfig(
         run.endpoint,
         (),
@@ -90,7 +93,10 @@ class _Watch:
             raise PenstockError(error.message, UNREACHABLE if error.retryable else error.hint) from error
         connection_of(self._client).retry_for(round(1000 * SILENCE_S))
         connection_of(self._client).is_impatient = True
-        self._tag, self._id, self._config, self._directory = tag, id, config, directory
+        self._tag = tag
+        self._id = id
+        self._config = config
+        self._directory = directory
         self._supervisor: Supervisor | None = None
         self._is_ready = threading.Event()
 
@@ -104,7 +110,9 @@ class _Watch:
             self._client.table(TABLE).put(f"ended/{self._id}", True)
 
     def follow(self) -> None:
-        table, config, has_told = self._client.table(TABLE), self._config, False
+        table = self._client.table(TABLE)
+        config = self._config
+        has_told = False
         try:
             while True:
                 time.sleep(LOOK_S) if has_told else self._is_ready.wait(LOOK_S)

@@ -73,10 +73,11 @@ def _with_sourced(text: str, variables: dict[str, str], seen: set[str]) -> Itera
             for path in (it for it in word.split(os.pathsep) if "/" in it and "\0" not in it):
                 if (target := os.path.realpath(path)) != os.path.abspath(path):
                     yield f"# {target}"
-        for path in (sorted(glob.glob(word)) or [word]) if file else ():
-            if path not in seen and os.path.isfile(path) and os.access(path, os.R_OK):
-                seen.add(path)
-                yield from _with_sourced(os.fsdecode(Path(path).read_bytes()), variables, seen)
+        if file:
+            for path in sorted(glob.glob(word)) or [word]:
+                if path not in seen and os.path.isfile(path) and os.access(path, os.R_OK):
+                    seen.add(path)
+                    yield from _with_sourced(os.fsdecode(Path(path).read_bytes()), variables, seen)
 
 
 def _expanded(word: str, variables: dict[str, str]) -> str:

@@ -50,8 +50,12 @@ from .node_pool import SAVE_S
 from .run import ENVIRONMENT, NAME, TABLE, Run, last_lines
 from .setup import traced
 
-FIRST_LOOK_S, LOOK_S = 0.02, 0.2  # The pause between turns while there is no allocation, and afterwards.
-LIST_MIN_MS, LIST_MAX_MS = 1_000, 30_000  # The batch system is asked less often the longer nothing has changed.
+# The pause between turns while there is no allocation, and afterwards.
+FIRST_LOOK_S = 0.02
+LOOK_S = 0.2
+# The batch system is asked less often the longer nothing has changed.
+LIST_MIN_MS = 1_000
+LIST_MAX_MS = 30_000
 QUIET_MS: Final = 3_000  # A shorter wait for nodes is not mentioned.
 AGAIN_MS: Final = 60_000  # The least time between two notes about waiting.
 UNLISTED_MS: Final = 10_000  # A submission without an answer has failed if its job is not listed after this time.
@@ -67,7 +71,8 @@ def provide(run: Run, nodes: Nodes, endpoint: str, events: int) -> None:
     with connect(endpoint, name="penstock nodes") as client:
         news = News(client, nodes, events)
         source = _own_job(run, client, news) if run.job else Allocations(run, client, news)
-        is_idle, logs = False, run.log_of("").parent
+        is_idle = False
+        logs = run.log_of("").parent
         starts = {path: path.stat().st_size for path in logs.glob("*.log")}
         try:
             while not stops:
@@ -99,9 +104,11 @@ class News:
 
     def __init__(self, client: Client, nodes: Nodes, events: int) -> None:
         self.nodes = nodes
-        self._client, self._events = client, events
+        self._client = client
+        self._events = events
         self._table = client.create_table(TABLE, exist_ok=True)
-        self._has_room, self._refused_s = False, 0.0
+        self._has_room = False
+        self._refused_s = 0.0
         for row in [*self._table.scan()]:
             self._table.delete(row.key)
 
@@ -139,7 +146,10 @@ class Allocations:
 
     def __init__(self, run: Run, client: Client, news: News) -> None:
         self.alive: list[Allocation] = []
-        self._run, self._client, self._news, self._manager = run, client, news, run.manager
+        self._run = run
+        self._client = client
+        self._news = news
+        self._manager = run.manager
         self._learned = Learned()
         self._measured: set[str] = set()  # the tags of the allocations that were compared with their partition
         self._since_ms: dict[object, int] = {}  # for each condition that holds, the time since when
@@ -150,10 +160,13 @@ class Allocations:
         self._note = self._unlisted = self._timeout = ""
 
     def turn(self) -> None:
-        now_ms, nodes, demand = time.time_ns() // 1_000_000, self._news.nodes, self._client.demand(FUNCTIONS_QUEUE)
+        now_ms = time.time_ns() // 1_000_000
+        nodes = self._news.nodes
+        demand = self._client.demand(FUNCTIONS_QUEUE)
         pools: dict[str, list[PoolInfo]] = {}
-        for pool in self._client.pools() if self.alive else ():
-            pools.setdefault(pool.name.removeprefix(f"{NAME}/"), []).append(pool)
+        if self.alive:
+            for pool in self._client.pools():
+                pools.setdefault(pool.name.removeprefix(f"{NAME}/"), []).append(pool)
         seen = Seen(now_ms, self._listing(pools, now_ms), pools, demand)
         self._follow(seen)
         self._learned = with_running(self._learned, seen)
@@ -167,9 +180,10 @@ class Allocations:
         idle_ms = {tag: ages[tag, done] for tag, done in work.items()}
         unused = released(settings, nodes, self.alive, idle_ms, ages.get("calls", 0), demand)
         self._cancel([*in_the_way, *(each for each in spare if ages[each] >= SPARE_MS), *unused])
-        for size in submit if not self._unlisted else ():
-            if now_ms >= self._next_ms.get(size, 0):
-                self._submit(size, now_ms)
+        if not self._unlisted:
+            for size in submit:
+                if now_ms >= self._next_ms.get(size, 0):
+                    self._submit(size, now_ms)
         if ages.get("calls", 0) >= QUIET_MS:
             self._explain(demand, now_ms, is_fresh=seen.listing is not None)
 
@@ -187,7 +201,8 @@ class Allocations:
     def _listing(self, pools: dict[str, list[PoolInfo]], now_ms: int) -> dict[str, Listed] | None:
         """Ask the batch system about the allocations if that is due, and otherwise return None."""
         if (state := [(it.tag, it.state, it.reason, it.tag in pools) for it in self.alive]) != self._state:
-            self._state, self._changed_ms = state, now_ms
+            self._state = state
+            self._changed_ms = now_ms
         pause_ms = min(LIST_MAX_MS, max(LIST_MIN_MS, (now_ms - self._changed_ms) // 4))
         if not self.alive or now_ms < self._listed_ms + pause_ms:
             return None
@@ -203,7 +218,8 @@ class Allocations:
         return {each.tag: found[job_name(each.tag)] for each in self.alive if job_name(each.tag) in found}
 
     def _follow(self, seen: Seen) -> None:
-        before, self.alive = self.alive, []
+        before = self.alive
+        self.alive = []
         for was in before:
             self.alive.append(now := followed(was, seen.listing, seen.pools.get(was.tag, ()), seen.now_ms))
             if now.was_ready and not was.was_ready:
@@ -236,7 +252,8 @@ class Allocations:
 
     def _ended(self, allocation: Allocation, now_ms: int) -> None:
         """Tell the program why an allocation has ended, unless that was to be expected."""
-        reason, log = allocation.reason, self._run.log_of(allocation.tag)
+        reason = allocation.reason
+        log = self._run.log_of(allocation.tag)
         job = f"the {self._manager.NAME} job {allocation.job}"
         printed = f"{log} ends with:\n{text}" if (text := last_lines(log)) else ""
         if reason == REFUSED:
@@ -267,7 +284,9 @@ class Allocations:
         self._news.error(text.strip(), hint, 1 if size == self._run.settings.nodes else size)
 
     def _submit(self, size: int, now_ms: int) -> None:
-        run, manager, tag = self._run, self._manager, secrets.token_hex(3)
+        run = self._run
+        manager = self._manager
+        tag = secrets.token_hex(3)
         settings = replace(run.settings, nodes=size)
         command = shlex.join([*python_command(), "-P", "-m", lead.__name__, str(run.directory), tag])
         lines = ["#!/bin/bash", *manager.header(settings, job_name(tag), str(run.log_of(tag))), "set -e"]
@@ -279,7 +298,8 @@ class Allocations:
         try:
             made = replace(made, state=WAITING, job=manager.submit("\n".join(lines), run_program))
         except ManagerTimedOut as error:  # The next listing shows whether the job exists.
-            made, self._timeout = replace(made, made_ms=time.time_ns() // 1_000_000), error.message
+            made = replace(made, made_ms=time.time_ns() // 1_000_000)
+            self._timeout = error.message
             self._news.note(f"{error.message}; checking whether the job exists")
         except ManagerFailed as error:
             is_away = re.search("Unable to contact|standby mode|cannot connect to server", error.message) is not None
@@ -315,5 +335,6 @@ class Allocations:
         else:
             return
         if text != self._note and now_ms - self._noted_ms >= AGAIN_MS:
-            self._note, self._noted_ms = text, now_ms
+            self._note = text
+            self._noted_ms = now_ms
             self._news.note(text)

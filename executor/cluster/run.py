@@ -36,9 +36,12 @@ from .setup import run_setup
 # allocation, a lead writes RETIRE or STOP to `orders/ID`, and `errors/ID` has a reason why some calls cannot run.
 # Under PBS, a pool writes `ended/ID` before a normal exit, because pbsdsh returns 0 whatever its task returns.
 TABLE: Final = "nodes"
-RETIRE, STOP = "retire", "stop"
+RETIRE = "retire"
+STOP = "stop"
 NAME: Final = "nodes"  # The pools of an allocation are called NAME/TAG.
-_SETTINGS, _KEY, ENVIRONMENT = "settings.json", "pools.key", "environment"
+_SETTINGS = "settings.json"
+_KEY = "pools.key"
+ENVIRONMENT = "environment"
 # These variables describe a machine or a shell, or cannot be set in bash.
 _NOT_EXPORTED: Final = re.compile(
     r"(BASH\w*|SHELLOPTS|E?UID|PPID|(OLD)?PWD|SHLVL|_|HOST|HOSTNAME|TMPDIR|XDG_RUNTIME_DIR|\w+_VISIBLE_DEVICES)$|.*\W"
@@ -60,7 +63,8 @@ class Run:
     def planned(cls, directory: Path, asked: Mapping[str, Any]) -> Run | None:
         """Check what a program has asked for, and return None if there is no batch system. Raises InvalidArgument."""
         fields = {**asked["cluster"], "queues": (), "folder": os.getcwd()}
-        address, given = fields.pop("address"), fields.pop("manager")
+        address = fields.pop("address")
+        given = fields.pop("manager")
         around = [name for name, each in MANAGERS.items() if os.environ.get(each.JOB) and given in (None, name)]
         with suppress(InvalidArgument):
             given = around[0] if around else given or found_manager()
@@ -127,12 +131,14 @@ class Run:
         """Return what is known about the nodes before any pool has started. Raises ManagerFailed."""
         settings = self.settings
         if not self.job:
-            ranks, time_ms = settings.node_ranks, settings.time_ms - settings.save_ms - STARTED_MS
+            ranks = settings.node_ranks
+            time_ms = settings.time_ms - settings.save_ms - STARTED_MS
             gpus = settings.gpus // ranks * ranks if ranks else settings.gpus
             return Nodes(Room(ranks, settings.cpus, gpus, settings.memory_bytes, time_ms), settings.max_nodes)
         own = self.own_nodes()
         cpus = min(each.cpus for each in own)
-        ranks, is_here = settings.ranks or cpus, "SLURMD_NODENAME" in os.environ or settings.manager == "pbs"
+        ranks = settings.ranks or cpus
+        is_here = "SLURMD_NODENAME" in os.environ or settings.manager == "pbs"
         gpus = _gpus_each(own) // ranks * ranks
         room = Room(ranks, cpus, *((gpus, memory_of(os.environ)) if is_here else ()))
         return Nodes(room, len(own), True, sum(settings.ranks or each.cpus for each in own))

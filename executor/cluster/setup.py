@@ -75,7 +75,8 @@ def mark_variables(setup: str, before: Mapping[str, str], path: list[str]) -> No
     os.environ[OF_SETUP] = " ".join(digest_of_variable(*item).hex() for item in changed)
     os.environ[PATH_BEFORE] = before.get("PATH", "")
     os.environ[LIBRARY_PATH_BEFORE] = before.get("LD_LIBRARY_PATH", "")
-    old, new = _entries(before.get("PYTHONPATH", "")), _entries(os.environ.get("PYTHONPATH", ""))
+    old = _entries(before.get("PYTHONPATH", ""))
+    new = _entries(os.environ.get("PYTHONPATH", ""))
     added = [it for it in new if it not in old or new.index(it) < old.index(it)]
     os.environ[SETUP_PATH] = os.pathsep.join(added)
     os.environ[SETUP_WARNINGS] = "".join(

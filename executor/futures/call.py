@@ -41,7 +41,9 @@ class Unread:
     __slots__ = ("count", "group", "is_repeated", "length", "thread")
 
     def __init__(self, group: object, thread: int, is_repeated: bool) -> None:
-        self.group, self.thread, self.is_repeated = group, thread, is_repeated
+        self.group = group
+        self.thread = thread
+        self.is_repeated = is_repeated
         self.count = self.length = 0
 
 
@@ -97,7 +99,9 @@ class Call(Sample):
     _original: JobOutcome | None = None  # the outcome, if keeping it costs little memory
 
     def __init__(self, future: Future[Any], reader: Reader, receipt: Receipt | KnownJob, is_pickled: bool) -> None:
-        self.reader, self.receipt, self.unread = reader, receipt, None
+        self.reader = reader
+        self.receipt = receipt
+        self.unread = None
         self.is_pickled = is_pickled  # whether the caller has asked for a pickled result, so that it may be unpickled
         self._future: Future[Any] | None = future
         self._cancel_notified = threading.Lock()  # never released, so waiters are notified of a cancellation only once
@@ -126,7 +130,8 @@ class Call(Sample):
     def source(self) -> Source:
         """Describe the job as the parent of a later call."""
         classes = [it for some in self.code for it in some if isinstance(it, type) and _is_of_script(it)]
-        reader, spans = self.reader, [(self.receipt.wait(), 1)]
+        reader = self.reader
+        spans = [(self.receipt.wait(), 1)]
         return Source(
             reader.connection, reader.queue, spans, False, self.is_pickled, classes, self.versioned, self.incarnation
         )
@@ -146,7 +151,8 @@ class Call(Sample):
         if self._original is not None and self.is_read:
             with suppress(PenstockError):  # A large result may have been deleted.
                 return self.reader.loader.value_of(self._original, self.is_pickled, self.classes)
-        was_read, value = self.is_read, future.result()
+        was_read = self.is_read
+        value = future.result()
         if was_read and type(value) not in (str, bytes):
             warn_once(
                 "a call gets this program's copy of a future's result, with any changes, because the original is gone: "
@@ -171,7 +177,8 @@ class Call(Sample):
             set_unpacker(outcome, self.unpack)
         if not self.is_of_map and (self.is_input or len(outcome.data or b"") < COPIED_BYTES):
             self._original = outcome
-        loader, is_pickled = self.reader.loader, self.is_pickled
+        loader = self.reader.loader
+        is_pickled = self.is_pickled
         try:
             error: Exception | None = outcome.error
             if error is None:

@@ -44,7 +44,8 @@ class JobFuture(Handle, Future[Any]):
     def result(self, timeout: float | None = None) -> Any:
         """Wait for the call, and return its result or raise its exception, as `concurrent.futures.Future` does."""
         try:
-            value, self._call.is_read = super().result(timeout), True
+            value = super().result(timeout)
+            self._call.is_read = True
             return value.value() if type(value) is Unloaded else value
         finally:
             del self  # The exception's traceback would otherwise keep this future alive.
@@ -57,7 +58,12 @@ class JobFuture(Handle, Future[Any]):
     def __repr__(self) -> str:
         job = "" if self._call.receipt.offset is None else f" {self._call.reader.queue}/{self._call.receipt.offset}"
         failed = self._exception is not None and f"raised {type(self._exception).__name__}"
-        state = "cancelled" if self.cancelled() else (failed or "done") if self.done() else "pending"
+        if self.cancelled():
+            state = "cancelled"
+        elif self.done():
+            state = failed or "done"
+        else:
+            state = "pending"
         return f"<JobFuture{job} {state}>"
 
     def _source(self) -> Source:
@@ -122,8 +128,13 @@ class StoredResult(Sample):
     def __init__(
         self, reader: Reader, ref: QueueRef, outcome: JobOutcome, pickled: bool, unpack: Unpacker | None
     ) -> None:
-        self._reader, self._ref, self._outcome, self._pickled, self._unpack = reader, ref, outcome, pickled, unpack
-        self._classes, self.unread = namesakes.reached.get(), None
+        self._reader = reader
+        self._ref = ref
+        self._outcome = outcome
+        self._pickled = pickled
+        self._unpack = unpack
+        self._classes = namesakes.reached.get()
+        self.unread = None
 
     @property
     def receipt(self) -> KnownJob:
@@ -136,8 +147,10 @@ class StoredResult(Sample):
     def future(self) -> JobFuture:
         """Return a real future that has this result."""
         call = call_of(future := AdoptedFuture(self._reader, self.receipt, self._pickled))
-        call.unpack, call.classes = self._unpack, self._classes
-        call.unread, self.unread = self.unread, None
+        call.unpack = self._unpack
+        call.classes = self._classes
+        call.unread = self.unread
+        self.unread = None
         call.is_input = True  # Often only the last stage of a pipeline is read.
         call.settle(self._outcome)
         return future

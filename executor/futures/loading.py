@@ -115,7 +115,8 @@ class ResultLoader:
     """Loads the results of the calls in one queue. Thread-safe."""
 
     def __init__(self, connection: Connection, queue: str) -> None:
-        self._connection, self._queue = connection, queue
+        self._connection = connection
+        self._queue = queue
         self._later: Connection | None = None
         # The results that are not loaded, and that disappear with a private broker.
         self._in_broker: weakref.WeakKeyDictionary[Unloaded, tuple[Any, ...]] = weakref.WeakKeyDictionary()
@@ -132,7 +133,8 @@ class ResultLoader:
         """Return the value of a job that is done. `classes` is set if the outcome comes from another call."""
         if outcome.data is None or not outcome.data.startswith(MARK, MARK_AT):
             return _unpickled(classes, load_result, outcome.value) if pickled else outcome.value
-        stub, outcome = outcome.data, copy(outcome)
+        stub = outcome.data
+        outcome = copy(outcome)
         if not pickled:
             outcome.data = self._download(partial(whole, self._queue, outcome.offset, stub))
             return outcome.value
@@ -153,7 +155,8 @@ class ResultLoader:
 
     def unloaded(self, outcome: JobOutcome, pickled: bool, classes: namesakes.Reached | None) -> Unloaded:
         """Return the value of a job that is done, in a form that loads it on request."""
-        value, files = Unloaded(partial(self.value_of, outcome, pickled, classes)), files_of(self._connection)
+        value = Unloaded(partial(self.value_of, outcome, pickled, classes))
+        files = files_of(self._connection)
         if files is not None and is_stub(outcome.data or b"") and not (pickled and files.is_durable):
             self._in_broker[value] = outcome, pickled, classes
         return value

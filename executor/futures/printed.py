@@ -22,7 +22,8 @@ class LogPrinter:
     """Prints the log lines of jobs, each line only once. If `prints` is false, it only logs the pools' warnings."""
 
     def __init__(self, queue: str, prints: bool) -> None:
-        self._queue, self._prints = queue, prints
+        self._queue = queue
+        self._prints = prints
         self._printed: dict[int, int] = {}  # job offset -> number of lines printed so far
         self._notes: set[str] = set()
 
@@ -41,7 +42,8 @@ class LogPrinter:
             requests = [Request("job_info", {"queue": self._queue, "offset": offset}) for offset in some]
             yield AllOf(requests)
             for offset, request in zip(some, requests, strict=True):
-                lines, dropped = request.body["lines"], request.body["dropped"]
+                lines = request.body["lines"]
+                dropped = request.body["dropped"]
                 printed = self._printed.pop(offset, 0)
                 if dropped > printed:
                     self._show(f"{STDERR}... {dropped - printed} lines of {self._queue}/{offset} were left out")

@@ -78,7 +78,9 @@ class FutureReader:
         If `prints` is true, the reader prints the jobs' logs. If `is_patient` is true, it never warns that no pool
         takes the calls.
         """
-        self.access, self.queue, self.connection = access, access.name, access.connection
+        self.access = access
+        self.queue = access.name
+        self.connection = access.connection
         self.refusals: dict[str, Exception] = {}  # By job id, why a call was cancelled for lack of nodes.
         self.has_failures = False  # true once a future has failed; its job may run again, so the stored code must stay
         # A function that returns an error if no pool has the Python version that the pickled calls need.
@@ -183,7 +185,8 @@ class FutureReader:
         `job` is None if the job was submitted for another call, which this future only joins.
         """
         call = call_of(future := AdoptedFuture(self, KnownJob(offset, cursor + 1, ref.incarnation), pickled))
-        call.is_joined, call.ended = job is None, ended
+        call.is_joined = job is None
+        call.ended = ended
         call.classes = namesakes.reached.get() if job is None else None
         with self._changed:
             self._rewind = cursor if self._rewind is None else min(cursor, self._rewind)
@@ -240,7 +243,8 @@ class FutureReader:
         joined = [call for call in calls if call.is_joined and not call.is_done()]
         for call in joined:
             call.end_cancelled()
-        own, count = [it for it in calls if not it.is_joined and it.is_stored()], len(joined)
+        own = [it for it in calls if not it.is_joined and it.is_stored()]
+        count = len(joined)
         for incarnation in {it.incarnation for it in own}:
             tie = QueueRef(self.queue, incarnation).tie
             offsets = [it.receipt.wait() for it in own if it.incarnation == incarnation]
@@ -282,7 +286,8 @@ class FutureReader:
                 self.interrupt_study()
 
     def is_leased(self, call: Call) -> bool:
-        offset, ref = call.receipt.wait(), QueueRef(self.queue, call.incarnation)
+        offset = call.receipt.wait()
+        ref = QueueRef(self.queue, call.incarnation)
         return self._run(ref.tie(statuses(self.queue, [offset])))[0].status in IN_HAND
 
     def keep_as_input(self, call: Call) -> bool:
@@ -305,10 +310,13 @@ class FutureReader:
 
         The locks are replaced, because a thread of the parent may have held them.
         """
-        self._changed, self._reading, self._together_s = threading.Condition(), False, 0.0
+        self._changed = threading.Condition()
+        self._reading = False
+        self._together_s = 0.0
         for call in self._pending():
             call.forked(error)
-        self._waiting, self._sent = {}, []
+        self._waiting = {}
+        self._sent = []
 
     def pending(self) -> list[Call]:
         """Return the calls that are not done."""
@@ -335,7 +343,8 @@ class FutureReader:
                     stream = OutcomeStream(self.queue, first - 1)  # a job can finish in the log entry that creates it
                 if stream is not None and self._rewind is not None:
                     with self._changed:
-                        stream.cursor, self._rewind = min(stream.cursor, self._rewind), None
+                        stream.cursor = min(stream.cursor, self._rewind)
+                        self._rewind = None
                 if stream is not None and self._waiting:
                     self._settle(stream)
             except (Timeout, NoQuorum, SessionExpired) as error:
@@ -363,7 +372,8 @@ class FutureReader:
         """Turn to the queue of the oldest job in `_sent`, and return whether that is another queue than before."""
         for call in self._sent[:1]:
             if call.is_stored() and call.incarnation != self._ref.incarnation:
-                self._ref, self._first_errors = QueueRef(self.queue, call.incarnation), {}
+                self._ref = QueueRef(self.queue, call.incarnation)
+                self._first_errors = {}
                 self.spent.start_over(self._ref)
                 return True
         return False
@@ -395,7 +405,8 @@ class FutureReader:
                 stored = [it for it in stored if it[1] not in lost]
         with self._changed:
             for offset, call in stored:
-                call.twin, self._waiting[offset] = self._waiting.get(offset), call
+                call.twin = self._waiting.get(offset)
+                self._waiting[offset] = call
             del self._sent[: len(sent)]
         return min([call.receipt.log_index for _, call in stored], default=None)
 
@@ -406,7 +417,8 @@ class FutureReader:
             with self._changed:
                 self._waiting = {offset: call for offset, call in self._waiting.items() if call not in lost}
                 position = terms.find_next(self._terms).start - 1  # The stream may be beyond the restored log.
-                self._rewind, self._terms = position if self._rewind is None else min(position, self._rewind), count
+                self._rewind = position if self._rewind is None else min(position, self._rewind)
+                self._terms = count
 
     def _fail_if_lost(self, count: int, calls: list[tuple[int, Call]]) -> set[Call]:
         from ...client.jobs.restores import find_lost, make_error  # imported here because few programs need it
@@ -418,8 +430,9 @@ class FutureReader:
         with suppress(NotFound):  # The queue is gone, which the next read reports.
             offsets.update(self._run(find_lost(self.queue, term, indexes)))
         for offset, call in calls:
-            for each in call.with_twins() if offset in offsets else ():
-                each.fail(make_error(self.queue, offset))
+            if offset in offsets:
+                for each in call.with_twins():
+                    each.fail(make_error(self.queue, offset))
         return {call for offset, call in calls if offset in offsets}
 
     def _settle(self, stream: OutcomeStream) -> None:
@@ -516,6 +529,7 @@ class FutureReader:
             kept, self._sent = (self._sent, []) if keeps_sent else ([], self._sent)
             calls = self._pending()
             self._arrays.clear()
-            self._waiting, self._sent = {}, kept
+            self._waiting = {}
+            self._sent = kept
         for call in calls:
             call.fail(self.lost or error)

@@ -16,7 +16,8 @@ from ...protocol.large_values import inline_size
 from ...protocol.limits import CANCEL_MAX
 
 # Results are deleted whenever they add up to this size. A shared broker keeps more, so that people can look at them.
-PRIVATE_BYTES, SHARED_BYTES = 8 << 20, 128 << 20
+PRIVATE_BYTES = 8 << 20
+SHARED_BYTES = 128 << 20
 SAVED_BYTES: Final = 4 << 20  # What the saved values of a job count for. The program does not learn their size.
 KEPT_BYTES: Final = 4 << 30  # The most bytes of loaded results that are kept for the futures that still exist.
 _DONE: Final = JobStatus.DONE.value
@@ -39,7 +40,8 @@ class SpentResults:
 
     def has_room(self, outcome: JobOutcome) -> bool:
         """Return whether a temporary executor can keep one more result that only a later call might need."""
-        files, size = files_of(self._connection), self._kept_bytes + inline_size(outcome.data or b"")
+        files = files_of(self._connection)
+        size = self._kept_bytes + inline_size(outcome.data or b"")
         return files is None or size < PRIVATE_BYTES or size < min(KEPT_BYTES, files.room_bytes() // 2)
 
     def keep_for(self, call: object, outcome: JobOutcome, has_saved: bool) -> None:
@@ -63,7 +65,9 @@ class SpentResults:
         self._offsets.append(offset)
         self._bytes += size + has_saved * SAVED_BYTES
         if self._bytes >= (PRIVATE_BYTES if self.takes_all else SHARED_BYTES):
-            offsets, self._offsets, self._bytes = sorted(self._offsets), [], 0
+            offsets = sorted(self._offsets)
+            self._offsets = []
+            self._bytes = 0
             for at in range(0, len(offsets), CANCEL_MAX):
                 for first, count in spans_of(offsets[at : at + CANCEL_MAX]):
                     args = {"queue": self._queue.name, "offset": first, "count": count, **self._queue.args}

@@ -64,7 +64,8 @@ class LocalBroker:
             )
         self.prints = sys.stdout is sys.__stdout__ and sys.stderr is sys.__stderr__
         self.environment = dict(os.environ)
-        self.study, self.jobs_per_process = study, jobs_per_process
+        self.study = study
+        self.jobs_per_process = jobs_per_process
         self._pid = os.getpid()
         self._is_closing = self._is_watched = False
         self._witness: subprocess.Popen[bytes] | None = None
@@ -152,7 +153,8 @@ class LocalBroker:
             if name == "ranks" and need > most:  # Fewer ranks could give another result.
                 warn_once(f"a call with ranks={need} shares the {most} workers of this machine, and may be slow")
             elif need > most:
-                has, asked = size_text(most) if name == "memory" else most, f"{name}={spec.options[name]!r}"
+                has = size_text(most) if name == "memory" else most
+                asked = f"{name}={spec.options[name]!r}"
                 warn_once(f"{spec} needs {asked}, but this machine can give it only {has}; the calls run anyway")
                 spec = spec._replace(options={**spec.options, name: most})
         return spec

@@ -34,7 +34,8 @@ class Samples:
         if series is None or not (series.count or series.group is group):
             series = self._series[id] = Unread(group, get_ident(), hash(id) in self._seen)
             self._seen.add(hash(id))
-        series.group, number = group, series.length
+        series.group = group
+        number = series.length
         series.count += 1
         series.length += 1
         return job_id(id.encode(), b"sample %d" % number) if number else id, series

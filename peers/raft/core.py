@@ -176,7 +176,9 @@ class Raft(RaftState):
             )
         elif self.role is Role.PRIMARY and (peer := self.peers.get(node)) is not None:
             # The node may come back with another release, so assume the oldest protocol version.
-            peer.heard_ms, peer.protocol, peer.served_after = -FOREVER_MS, 1, -1
+            peer.heard_ms = -FOREVER_MS
+            peer.protocol = 1
+            peer.served_after = -1
             self.quorum_check_ms = min(self.quorum_check_ms, now_ms + 2 * self.timing.heartbeat_ms)
 
     def note_arriving(self, node: int, is_fetched: bool, now_ms: int) -> None:
@@ -326,9 +328,12 @@ class Raft(RaftState):
         elif applied is not None:
             log.applied = applied if applied < log.commit else log.commit
         log.shrink_cache()
-        early, self.broadcasts = self.broadcasts, []
-        peer_messages, self.messages = self.messages, []
-        snapshots, self.snapshot_targets = self.snapshot_targets, []
+        early = self.broadcasts
+        self.broadcasts = []
+        peer_messages = self.messages
+        self.messages = []
+        snapshots = self.snapshot_targets
+        self.snapshot_targets = []
         return Ready(early, changed, truncate_from, entries, peer_messages, committed, snapshots)
 
     def _committed(self) -> list[Entry]:

@@ -34,13 +34,17 @@ def handle_append(raft: RaftState, append: AppendEntries, now_ms: int) -> None:
     if append.round > raft.heard_round or (append.fetched and append.round == raft.heard_round):
         if raft.role is not Role.REPLICA or raft.primary != append.sender:
             raft.become_replica(raft.term, append.sender, now_ms)
-        raft.heard_ms, raft.heard_round = now_ms, append.round
+        raft.heard_ms = now_ms
+        raft.heard_round = append.round
         raft.reset_election_timer(now_ms)
         if append.entries and not append.fetched:  # The primary is silent while it writes these entries itself.
             raft.election_due_ms += sum([len(entry.payload) for entry in append.entries]) // HANDLED_BYTES_PER_MS
     elif raft.role is not Role.REPLICA or raft.primary != append.sender:
         return  # A delayed or duplicate message does not prove that its sender is still primary.
-    log, entries, prev_index, prev_term = raft.log, append.entries, append.prev_index, append.prev_term
+    log = raft.log
+    entries = append.entries
+    prev_index = append.prev_index
+    prev_term = append.prev_term
     if not raft.has_room:
         entries = ()
     if prev_index < log.commit:  # Committed entries are the same on all nodes, so compare only later entries.

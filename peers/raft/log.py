@@ -88,7 +88,10 @@ class RaftLog:
             self.unwritten.append(entry)
 
     def _add(self, entry: Entry) -> None:
-        index, term, size, last_term = entry.index, entry.term, len(entry.payload), self._terms[-1]
+        index = entry.index
+        term = entry.term
+        size = len(entry.payload)
+        last_term = self._terms[-1]
         assert index == self.last + 1, (index, self.last)
         assert term >= last_term, (term, last_term)
         if term != last_term:
@@ -121,7 +124,8 @@ class RaftLog:
     def take_unwritten(self) -> tuple[int | None, list[Entry]]:
         """Return and clear the pending disk work: the index to truncate from (or None), and the new entries."""
         taken = self.truncated_from, self.unwritten
-        self.truncated_from, self.unwritten = None, []
+        self.truncated_from = None
+        self.unwritten = []
         return taken
 
     def put_back(self, entries: Sequence[Entry]) -> None:
@@ -173,7 +177,8 @@ class RaftLog:
         term = self.term_at(index)
         assert term is not None
         at = bisect_right(self._starts, index) - 1
-        self._starts, self._terms = [index, *self._starts[at + 1 :]], [term, *self._terms[at + 1 :]]
+        self._starts = [index, *self._starts[at + 1 :]]
+        self._terms = [term, *self._terms[at + 1 :]]
         for gone in range(self._recent_first, index + 1):
             entry = self._recent.pop(gone, None)
             if entry is not None:

@@ -187,7 +187,8 @@ class RaftState:
     def become_replica(self, term: int, primary: int, now_ms: int) -> None:
         """Become a replica in `term`. `primary` is that term's primary, or 0 if it is not known yet."""
         if term != self.term:
-            self.term, self.vote = term, 0
+            self.term = term
+            self.vote = 0
             self.matched = self.heard_round = 0
         if primary != self.primary:
             self.fetch_ms = self.tell_ms = 0

@@ -152,7 +152,8 @@ def join_frames(pieces: list[bytes]) -> list[bytes]:
     """Undo `cut_frames`. Raises BadFrames if the last frame is incomplete."""
     if not pieces or pieces[0] != MAGIC_OF_CUT:
         return pieces
-    frames, start = [MAGIC, *pieces[1:2]], 2
+    frames = [MAGIC, *pieces[1:2]]
+    start = 2
     for end in range(2, len(pieces)):
         if not pieces[end]:
             frames.append(b"".join(pieces[start:end]))
@@ -224,7 +225,9 @@ def _split(sizes: tuple[Any, ...], tail: Sequence[bytes]) -> list[bytes]:
         return []
     if {*map(type, sizes)} != {int} or min(sizes) < 0:
         raise BadFrames("the sizes of the entries are not numbers")
-    small, large, at = tail[0] if tail else b"", iter(tail[1:]), 0
+    small = tail[0] if tail else b""
+    large = iter(tail[1:])
+    at = 0
     raws: list[bytes] = []
     for size in sizes:
         if size < SMALL:
@@ -242,7 +245,8 @@ def _entries(append: AppendEntries, raws: Sequence[bytes]) -> tuple[Entry, ...]:
 
     Raises BadFrames if a checksum is wrong, or if the entries' terms decrease or exceed the primary's term.
     """
-    index, term = append.prev_index, append.prev_term
+    index = append.prev_index
+    term = append.prev_term
     entries: list[Entry] = []
     for raw in raws:
         index += 1

@@ -14,7 +14,8 @@ from ...common.text.endpoints import address_in, parse
 
 LOOK_S = 0.02  # The interval between checks for finished lookups.
 # The delays before a host name is looked up again: after a successful lookup, and after a failed lookup.
-AGAIN_S, UNANSWERED_AGAIN_S = 2.0, 0.5
+AGAIN_S = 2.0
+UNANSWERED_AGAIN_S = 0.5
 
 
 class NamedHosts:
@@ -32,7 +33,8 @@ class NamedHosts:
 
         `listen` is the main endpoint of the same node, whose lookup is used.
         """
-        asked, host = parse(endpoint), self._hosts.get(listen)
+        asked = parse(endpoint)
+        host = self._hosts.get(listen)
         if not asked.is_name or asked.host != parse(listen).host:
             return endpoint
         if host is not None:
@@ -66,7 +68,8 @@ class NamedHosts:
         if search.found is None:
             self.reasons[listen] = search.why
             return False
-        before, now = self._hosts.get(listen), search.found.host
+        before = self._hosts.get(listen)
+        now = search.found.host
         self._hosts[listen] = now
         address = address_in(now)
         if before == now and address is not None and address.is_loopback:

@@ -170,7 +170,8 @@ class NodeIdentities:
 
         Call this only when `known` is on disk, because the messages report its contents.
         """
-        to_greet, self._to_greet = self._to_greet | dict.fromkeys(ask, True), {}
+        to_greet = self._to_greet | dict.fromkeys(ask, True)
+        self._to_greet = {}
         return [(node, self._identity_message(node, answer)) for node, answer in to_greet.items()]
 
     def _identity_message(self, node: int, answer: bool) -> IdentityMessage:

@@ -63,10 +63,12 @@ UNANSWERED_MAX = 3  # Reconnect to a peer after this many unanswered identity re
 ZERO_COPY = 64 << 10  # Frames with fewer bytes are copied, which is cheaper than zero-copy bookkeeping.
 
 # Use plain integers, because pyzmq's enums cost 2 us per frame.
-NOBLOCK, NOBLOCK_SNDMORE = int(zmq.NOBLOCK), int(zmq.NOBLOCK | zmq.SNDMORE)
+NOBLOCK = int(zmq.NOBLOCK)
+NOBLOCK_SNDMORE = int(zmq.NOBLOCK | zmq.SNDMORE)
 NOT_CONNECTED = int(zmq.EHOSTUNREACH)  # Only a ROUTER reports this. A DEALER reports EAGAIN.
 CANNOT_SEND = int(zmq.EAGAIN), NOT_CONNECTED
-CONNECTED, DISCONNECTED = int(zmq.EVENT_HANDSHAKE_SUCCEEDED), int(zmq.EVENT_DISCONNECTED)
+CONNECTED = int(zmq.EVENT_HANDSHAKE_SUCCEEDED)
+DISCONNECTED = int(zmq.EVENT_DISCONNECTED)
 OPENED = int(zmq.EVENT_CONNECTED)  # This event comes before the handshake, and has the file descriptor.
 GIVEN_UP = AUTH, PROTOCOL  # libzmq never reconnects after these events, even if the other node gets fixed.
 
@@ -171,7 +173,8 @@ class PeerTransport:
             self._guard.start()
 
     def _listen(self, listen: str, publish: str, keys: KeyPair | None) -> PeerAddress:
-        has_keys, key = keys is not None, "" if keys is None else keys.public
+        has_keys = keys is not None
+        key = "" if keys is None else keys.public
         bound = bind(self._router, listen, has_keys), bind(self._pub, publish, has_keys)
         return PeerAddress(as_asked(listen, bound[0]), as_asked(publish, bound[1]), key)
 
@@ -258,7 +261,8 @@ class PeerTransport:
 
         Handle the messages from the last `receive` first, because a peer sent them before it exited.
         """
-        lost, self._lost = self._lost, []
+        lost = self._lost
+        self._lost = []
         return lost
 
     # -- sending ------------------------------------------------------------------------------------------------------
@@ -279,7 +283,8 @@ class PeerTransport:
         frames: list[bytes] = []
         for to, message in peer_messages:
             if message is not before:  # The same message often goes to several nodes, so encode it only once.
-                before, frames = message, self._frames(message)
+                before = message
+                frames = self._frames(message)
             if not self._send_to(to, frames, type(message) is IdentityMessage and message.answer):
                 self.unsent += 1
 
@@ -336,7 +341,8 @@ class PeerTransport:
         received: list[PeerMessage] = []
         if self._guard.fault is not None:
             raise self._guard.fault
-        self._now_ms, self.moving = now_ms, []
+        self._now_ms = now_ms
+        self.moving = []
         if now_ms >= self.transfers.due_ms:
             self._look_at_transfers()
         if self._given_up:
@@ -511,9 +517,10 @@ class PeerTransport:
         missing = {node: address.listen for node, address in self.addresses.items() if node not in self._connected}
         for node in self._hosts.look(missing):
             self.add_peer(node, self.addresses[node])
-        for node, listen in missing.items() if self._hosts.reasons else ():
-            if listen in self._hosts.reasons:
-                self.refusals.not_found(node, listen, self._hosts.reasons.pop(listen))
+        if self._hosts.reasons:
+            for node, listen in missing.items():
+                if listen in self._hosts.reasons:
+                    self.refusals.not_found(node, listen, self._hosts.reasons.pop(listen))
 
     def _connect_anew(self) -> None:
         now_s = time.monotonic()

@@ -19,7 +19,9 @@ from ...common.moved import keep_stored_names
 from ...common.units import MOMENT_MAX_MS
 from ..limits import INTEGER_MAX
 
-ADDRESS_PREFIX, TOKEN_PREFIX = "penstock1:", "pstk1_"  # The fixed token prefix lets secret scanners find tokens.
+# The fixed token prefix lets secret scanners find tokens.
+ADDRESS_PREFIX = "penstock1:"
+TOKEN_PREFIX = "pstk1_"
 CRC_BYTES = 4
 ADDRESS_FILE = "address"  # The file that holds the address, in the data directory of a node with users.
 LOGIN_FILE = "admin.login"  # The file in the data directory that holds the admin's initial password while it is valid.
@@ -132,7 +134,8 @@ def _unpack(text: str, prefix: str, kind: str, count: int) -> list[Any]:
         data = urlsafe_b64decode(digits + "=" * (-len(digits) % 4))
     except (binascii.Error, ValueError):
         data = b""
-    packed, crc = data[:-CRC_BYTES], data[-CRC_BYTES:]
+    packed = data[:-CRC_BYTES]
+    crc = data[-CRC_BYTES:]
     # b64decode ignores invalid characters and the unused bits of the last digit, so require an exact round trip.
     is_exact = urlsafe_b64encode(data).rstrip(b"=").decode() == digits
     if not packed or not is_exact or zlib.crc32(packed).to_bytes(CRC_BYTES) != crc:

@@ -16,7 +16,9 @@ FIRST_USER, FORCE_NEW, CONNECT, HANDSHAKE, FURTHER = OTHER_OPS = (
 FINGERPRINT_DIGITS = 8
 # Limits that keep long arguments from filling the audit log: the characters per string, the characters for all
 # arguments together, and the items per list.
-TEXT_MAX, ARGS_MAX, ITEMS_MAX = 200, 4_000, 10
+TEXT_MAX = 200
+ARGS_MAX = 4_000
+ITEMS_MAX = 10
 NONE_BEFORE = "0" * 64  # The first record has this value in place of the previous record's hash.
 
 
@@ -129,13 +131,19 @@ class Verifier:
         number, previous = _links_of(line)
         hash = hash_of(line)
         self._count += 1
-        last = self._last if self._last is not None else 0 if number is None else number - 1
+        if self._last is not None:
+            last = self._last
+        elif number is None:
+            last = 0
+        else:
+            last = number - 1
         self._hashes[hash] = last + 1 if number is None else number
         self._first = self._first or last + 1
         if number is None or (number != last + 1 and previous == self._newest):
             self._settle_doubt()
             self._fault(last + 1, "was changed")
-            self._last, self._newest = last + 1, ""
+            self._last = last + 1
+            self._newest = ""
         elif number <= last:
             self._misplaced(number, last)
         else:
@@ -144,7 +152,8 @@ class Verifier:
             else:
                 self._settle_doubt()
                 self._missing.append((last + 1, number - 1))
-            self._last, self._newest = number, hash
+            self._last = number
+            self._newest = hash
 
     def end(self, newest: str = "", expected: Iterable[str] = ()) -> Report:
         """Finish the verification and return the report.
@@ -204,7 +213,8 @@ def _links_of(line: str) -> tuple[int | None, str | None]:
     """Return a record's number and the hash of its predecessor, or (None, None) if the line is not a record."""
     try:
         record = json.loads(line)
-        number, previous = record["number"], record["previous"]
+        number = record["number"]
+        previous = record["previous"]
     except (ValueError, TypeError, KeyError):
         return None, None
     return (number, previous) if type(number) is int and type(previous) is str else (None, None)

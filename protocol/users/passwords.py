@@ -16,7 +16,9 @@ from ...common.moved import keep_stored_names
 from ...common.sockets.curve import KeyPair, pair_of
 
 LENGTH_MIN = 12  # The minimum number of characters in a password.
-N, R, P = 2**17, 8, 1
+N = 2**17
+R = 8
+P = 1
 MEMORY_MAX = 2**28  # Twice the memory that scrypt needs. OpenSSL's default limit is too low.
 
 

@@ -41,7 +41,8 @@ class Application:
         self._library = os.path.join(sysconfig.get_path("stdlib"), "")
         self.owns = cache(self._owns)
         # The directory to put on `sys.path`, and the name under which the application is imported from there.
-        self._top, self._name = self.path.parent, self.path.stem
+        self._top = self.path.parent
+        self._name = self.path.stem
         while (self._top / "__init__.py").exists():
             self._top, self._name = self._top.parent, f"{self._top.name}.{self._name}"
 

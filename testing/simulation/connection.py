@@ -153,7 +153,10 @@ class InWorld(BaseConnection):
 
     def _note(self, request: Request) -> None:
         """Hook into a request before it is sent, to add its reply to the run's event log and to track activity."""
-        world, args, thread, then = self.process.world, request.args, here.thread, request.then
+        world = self.process.world
+        args = request.args
+        thread = here.thread
+        then = request.then
         if request.op == "pull":
             world.note_pull([args["queue"]] if "queue" in args else [queue for queue, *_ in args["queues"]])
 
@@ -275,7 +278,8 @@ class SimulatedConnection(InWorld, Connection):
         return self._io_loop.tick_ms
 
     def turn(self) -> None:
-        now_ms, io_loop = self.now_ms(), self._io_loop
+        now_ms = self.now_ms()
+        io_loop = self._io_loop
         with self.lock.undisturbed():
             if io_loop.socket is not None:
                 io_loop.read_events(io_loop.socket, now_ms)

@@ -38,7 +38,9 @@ WALL_MS = START_MS - UPTIME_MS  # The offset from the simulated monotonic clock 
 # The loggers that are muted during a simulation, because they would log every injected fault.
 LOUD = frozenset({"penstock", "asyncio"})
 real_call_handlers = logging.Logger.callHandlers
-real_print, real_getpid, real_signal = builtins.print, os.getpid, signal.signal
+real_print = builtins.print
+real_getpid = os.getpid
+real_signal = signal.signal
 
 
 def _inside(simulated: Callable[..., Any], real: Callable[..., Any]) -> Callable[..., Any]:

@@ -249,7 +249,9 @@ class Process:
 
     def _new_thread(self, name: str, function: Callable[[], object], wake_ms: int, is_daemon: bool = False) -> Thread:
         def run() -> None:
-            here.world, here.process, here.thread = self.world, self, thread
+            here.world = self.world
+            here.process = self
+            here.thread = thread
             if not self.is_spared:
                 # Use `setprofile` to see function calls, because debuggers need `settrace`.
                 sys.setprofile(self._pass_function)
@@ -283,20 +285,28 @@ class Process:
             frame.f_code.co_filename, frame.f_globals.get("__name__", "")
         ):
             return
-        thread, name, flags = current_thread(), frame.f_code.co_name, frame.f_code.co_flags
+        thread = current_thread()
+        name = frame.f_code.co_name
+        flags = frame.f_code.co_flags
         if name == MODULE:  # Do not kill a process during an import, because all simulated processes share the module.
             thread.spares += 1 if event == "call" else -1
         if thread.spares or thread.is_ending or self.world.current is not self:
             return
         thread.functions += 1
         if fault := self.world.faults.at(f"{thread.name}.code", thread.functions, KILLS):
-            where = "in" if flags & PAUSES else "before" if event == "call" else "after"
+            if flags & PAUSES:
+                where = "in"
+            elif event == "call":
+                where = "before"
+            else:
+                where = "after"
             self._die(fault.random, f" {where} {name}()")
 
     def sleep(self, seconds: float) -> None:
         """Sleep in simulated time. Programs use sleeps to represent work, so faults can happen during them."""
         self.call()
-        thread, end_ms = current_thread(), self.world.monotonic_ms + math.ceil(seconds * 1000)
+        thread = current_thread()
+        end_ms = self.world.monotonic_ms + math.ceil(seconds * 1000)
         thread.sleeps += 1
         thread.count(f"sleep {seconds}", self.world.monotonic_ms, self.world.changed_ms)
         for part in reversed(range(SLEEP_CALLS)):
@@ -315,7 +325,8 @@ class Process:
             if end_ms is not None and self.world.monotonic_ms >= end_ms:
                 thread.sleeps += counts
                 return False
-            thread.ready, thread.in_wait = ready, True
+            thread.ready = ready
+            thread.in_wait = True
             thread.pause_until(end_ms)
         return True
 
@@ -329,7 +340,8 @@ class Process:
     # -- faults ----------------------------------------------------------------------------------------------------
 
     def _suffer(self, fault: Fault) -> None:
-        random, world = fault.random, self.world
+        random = fault.random
+        world = self.world
         tell = world.story.tell
         match fault.kind:
             case Kind.kill_worker:
@@ -366,10 +378,12 @@ class Process:
     def _begin_anew(self, pause_ms: int, is_noticed: bool) -> None:
         self._finish(is_noticed)
         self.is_over = False
-        calls, functions = self._main.calls, self._main.functions
+        calls = self._main.calls
+        functions = self._main.functions
         self._main = self._new_thread(self.name, self._function, self.world.monotonic_ms + pause_ms)
         # Continue the counts that locate faults, so that each location stays unique across restarts.
-        self._main.calls, self._main.functions = calls, functions
+        self._main.calls = calls
+        self._main.functions = functions
         self.pid = next(self.world.pids)
         self.threads = [self._main]
 

@@ -231,7 +231,8 @@ def simulate(
         InvalidArgument: The file cannot be imported, has no process or no invariant, or does something that cannot be
             simulated.
     """
-    application, kinds = Application(Path(file)), named(faults)
+    application = Application(Path(file))
+    kinds = named(faults)
     with quiet(stops=seed is not None), application.importable():
         found = search(application, first_seed, seeds, kinds, jobs, played) if seed is None else Seed.parse(seed)
         # Enable logging for the final run, so that the application's log lines appear in the failure report.
@@ -248,7 +249,9 @@ def quiet(stops: bool = False) -> Iterator[None]:
 
     `breakpoint()` is disabled too, unless `stops` is true.
     """
-    level, hook, breakpointhook = logging.root.manager.disable, sys.unraisablehook, sys.breakpointhook
+    level = logging.root.manager.disable
+    hook = sys.unraisablehook
+    breakpointhook = sys.breakpointhook
     logging.disable()
     if not stops:
         sys.breakpointhook = lambda *_, **__: None
@@ -257,7 +260,8 @@ def quiet(stops: bool = False) -> Iterator[None]:
         yield
     finally:
         gc.collect()  # Collect leftover coroutines now, while their warnings are still silenced.
-        sys.unraisablehook, sys.breakpointhook = hook, breakpointhook
+        sys.unraisablehook = hook
+        sys.breakpointhook = breakpointhook
         logging.disable(level)
 
 

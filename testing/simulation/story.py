@@ -51,7 +51,8 @@ class Story:
 
     def _text_of(self, request: Request) -> str:
         """Describe what a request did, or return "" if it is not worth showing."""
-        args, body = request.args, request.body
+        args = request.args
+        body = request.body
         match request.op:
             case "append" | "call":
                 bodies = _bodies(request.payload)

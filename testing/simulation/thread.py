@@ -73,10 +73,13 @@ class Thread(TurnThread):
 
     def go_on(self) -> None:
         """Run the thread until it waits or exits."""
-        self.wake_ms, self.ready, self.in_wait = None, NOT_READY, False
+        self.wake_ms = None
+        self.ready = NOT_READY
+        self.in_wait = False
         self.resume()
 
     def pause_until(self, at_ms: int | None, is_delayed: bool = False) -> None:
         """Yield to the scheduler until `at_ms`, or until `ready()`. Only the thread itself may call this."""
-        self.wake_ms, self.is_delayed = at_ms, is_delayed
+        self.wake_ms = at_ms
+        self.is_delayed = is_delayed
         self.pause()

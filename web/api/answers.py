@@ -67,7 +67,8 @@ def documented(kind: Any) -> Any:
     """Return the pydantic type that documents `kind` in OpenAPI. Dataclasses and named tuples become objects."""
     if kind is bytes:
         return Packed
-    origin, args = get_origin(kind), get_args(kind)
+    origin = get_origin(kind)
+    args = get_args(kind)
     if origin is Page:
         (item,) = args
         return _model(f"{item.__name__}Page", Page, item)

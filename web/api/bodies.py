@@ -51,7 +51,8 @@ def accepts(request: Request, kind: str) -> bool:
 
 async def value_in(request: Request) -> Any:
     """Parse the request body as JSON or msgpack. Raise Malformed if it is invalid, and TooLarge if it is too large."""
-    body, is_packed = await request.body(), media_type(request) == MSGPACK
+    body = await request.body()
+    is_packed = media_type(request) == MSGPACK
     if len(body) > VALUE_MAX:
         size = f"the value has {len(body)} bytes, but the limit is {VALUE_MAX}"
         raise TooLarge(size, "send it with the Python client")
@@ -71,7 +72,8 @@ def check_result_size(data: bytes) -> None:
 
 async def messages_in(request: Request) -> tuple[list[bytes], dict[str, Any] | None]:
     """Return the messages in the request body, and the headers to give each of them. Raise Malformed or TooLarge."""
-    body, kind = await request.body(), media_type(request)
+    body = await request.body()
+    kind = media_type(request)
     if LIKE_LINES.fullmatch(kind):
         if body.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
             raise Malformed("the body is UTF-16", "save the file as UTF-8")

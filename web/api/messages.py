@@ -159,7 +159,8 @@ async def read(
     if start >= topic.next and wait:
         async for _ in client.replay(name, start, wait=wait):
             break
-    found, size = [], 0
+    found = []
+    size = 0
     async for message in client.replay(name, start, start + limit):
         found.append(Received.of(message, False))
         size += len(message.body)

@@ -35,7 +35,9 @@ async def described(client: AsyncClient, name: str, kind: str) -> Any:
 
 
 def _routes(kind: str) -> Api:
-    api, path, options_of = Api(f"{kind}s"), f"/{kind}s/{{name}}", {n: o for n, o in OPTIONS.items() if kind in o.of}
+    api = Api(f"{kind}s")
+    path = f"/{kind}s/{{name}}"
+    options_of = {n: o for n, o in OPTIONS.items() if kind in o.of}
     names = ListOf(OneOf(*changeable(kind)), len(OPTIONS), 0)
 
     @api.get(path, response_model=INFOS[kind])

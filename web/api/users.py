@@ -77,7 +77,8 @@ async def describe_user(name: Name, client: Caller) -> UserInfo:
 @api.put("/users/{name}", responses={201: {"model": UserInfo}}, response_model=UserInfo)
 async def put_user(name: Name, client: Caller, user: Annotated[dict[str, Any], Fields(USER)]) -> Any:
     """Create or change a user. Omitted fields keep their values. A user without a password needs a token to connect."""
-    password, disabled = user.get("password"), user.get("disabled")
+    password = user.get("password")
+    disabled = user.get("disabled")
     status = 201
     try:
         info = await client.users.add(name, password, user.get("roles", ()))

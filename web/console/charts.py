@@ -12,8 +12,12 @@ from ...common.units import rate_text
 from .sampler import CHART_S, GAP_S, Sample
 from .view import View
 
-WIDTH, HEIGHT = 960, 120  # The size of the chart's SVG, which must match templates/parts.html.
-SPARK_WIDTH, SPARK_HEIGHT, SPARK_S = 80, 16, 60.0
+# The size of the chart's SVG, which must match templates/parts.html.
+WIDTH = 960
+HEIGHT = 120
+SPARK_WIDTH = 80
+SPARK_HEIGHT = 16
+SPARK_S = 60.0
 # The possible time spans of a chart, in seconds. The span grows as more history is collected.
 WIDTHS_S: Final = (60.0, 120.0, CHART_S)
 # The possible time spans of the chart of the last day, in minutes.
@@ -51,7 +55,8 @@ def chart_of(samples: Sequence[Sample], queue: str | None = None) -> Chart:
 
 def day_chart_of(rates: Mapping[str, Any]) -> Chart:
     """Return the chart of a queue's last 24 hours, with a step for each minute, given the reply to `rates`."""
-    now_ms, since_ms = rates["now_ms"], rates["since_ms"]
+    now_ms = rates["now_ms"]
+    since_ms = rates["since_ms"]
     width_min = next(each for each in WIDTHS_MIN if each >= min((now_ms - since_ms) / 60_000, WIDTHS_MIN[-1]))
     at_ms = max(since_ms, now_ms - 60_000 * width_min)
     steps = []
@@ -89,7 +94,8 @@ def _stretches(samples: Sequence[Sample]) -> Iterator[list[Sample]]:
 def _chart(stretches: Sequence[Sequence[tuple[float, float, float]]], width: float, unit: str) -> Chart:
     """Draw lines through the points (x, published, settled) of each stretch. The chart covers `width` units of time."""
     highest = max(max(point[1:]) for points in stretches for point in points)
-    top, drawn = _round_up(highest), [points for points in stretches if len(points) > 1]
+    top = _round_up(highest)
+    drawn = [points for points in stretches if len(points) > 1]
     ins, outs = ([_path([(it[0], it[at]) for it in points], top, HEIGHT - 1) for points in drawn] for at in (1, 2))
     area = "".join(f"{path}V{HEIGHT}H{max(0, round(points[0][0]))}Z" for path, points in zip(outs, drawn, strict=True))
     _, published, settled = stretches[-1][-1]

@@ -61,7 +61,8 @@ async def copy_of(client: AsyncClient, id: str) -> tuple[dict[str, Any], list[st
     answer = await client._run(operations.job_message(job.queue, job.offset))
     if not answer.data:
         raise NotFound(f"the options of job {id} are no longer kept")
-    info, headers = answer.body, (wire.unpack_payload(answer.data)[1] or [None])[0] or {}
+    info = answer.body
+    headers = (wire.unpack_payload(answer.data)[1] or [None])[0] or {}
     if FROM_PARENTS in headers:
         raise InvalidArgument("its arguments are the results of other jobs")
     kept = {name: value for name, value in headers.items() if name not in OF_ORIGINAL}
@@ -84,7 +85,8 @@ def commands_for(queue: str, arguments: Any, options: Mapping[str, Any]) -> dict
     A command is None if it cannot express all the options. The curl command expects the API's URL in `$U`, and the
     Authorization header in the file `key`.
     """
-    text, headers = json.dumps(arguments, ensure_ascii=False), options.get("headers", {})
+    text = json.dumps(arguments, ensure_ascii=False)
+    headers = options.get("headers", {})
     named = in_python(options)
     words = ["penstock", "job", "submit", queue, text]
     for name, value in (named | {"headers": [], "header": [f"{key}={it}" for key, it in headers.items()]}).items():

@@ -39,7 +39,9 @@ class Feed:
     """The latest events that match `patterns`, optionally limited to one queue."""
 
     def __init__(self, client: AsyncClient, patterns: Sequence[str], queue: str = "") -> None:
-        self._client, self._patterns, self._about = client, [*patterns], queue or None
+        self._client = client
+        self._patterns = [*patterns]
+        self._about = queue or None
         self._cursor: str | None = None  # None means the oldest event that the broker still has.
         self._lines: deque[Line] = deque(maxlen=KEPT)
         self._numbers = count()
@@ -80,7 +82,8 @@ def _line(event: Event, number: int) -> Line:
             "",
             "too many events arrived at once, or the broker restarted",
         )
-    more, kind = dict(event.more), event.type.partition(".")[0]
+    more = dict(event.more)
+    kind = event.type.partition(".")[0]
     name = str(more.pop("schedule", None) or event.queue or "")
     link = f"/{'schedules' if kind == 'schedule' else 'topics' if kind in ('topic', 'group') else kind + 's'}/{name}"
     if kind in ("job", "message"):
@@ -92,10 +95,12 @@ def _line(event: Event, number: int) -> Line:
     texts = [str(more.pop("reason", "") or more.pop("text", ""))]
     texts += [_detail(key, value) for key, value in more.items() if value not in (None, "", [], {}, ())]
     if kind == "pool":
-        name, link = str(event.more.get("pool", "")), "/pools"
+        name = str(event.more.get("pool", ""))
+        link = "/pools"
         texts = [f"on {event.more.get('host')}, with {event.more.get('ranks')} ranks"]
     if kind in ("node", "member", "session"):
-        name, link = "", "/cluster"
+        name = ""
+        link = "/cluster"
     return Line(f"e{number}", at_ms, event.type, name, link if name else "", ", ".join(filter(None, texts)))
 
 
@@ -104,5 +109,6 @@ def _detail(key: str, value: Any) -> str:
     if isinstance(value, dict):
         return ", ".join(_detail(str(name), each) for name, each in value.items())
     if key.endswith("_ms") and isinstance(value, int):
-        key, value = key.removesuffix("_ms"), moment_text(value) if value >= MOMENT_MIN_MS else duration_text(value)
+        key = key.removesuffix("_ms")
+        value = moment_text(value) if value >= MOMENT_MIN_MS else duration_text(value)
     return f"{key.replace('_', ' ')} {value}"

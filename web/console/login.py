@@ -35,7 +35,8 @@ async def log_in(
     `then` is the page that the browser originally requested.
     """
     callers: Callers = request.app.state.callers
-    secret, host = token.strip(), host_of(request.scope)
+    secret = token.strip()
+    host = host_of(request.scope)
     try:
         if not secret:
             secret = await callers.log_in(user, password, host)
@@ -68,7 +69,8 @@ def refused(request: Request, problem: Problem) -> Response:
         # After a link from another site, the browser withholds the SameSite cookie. It sends the cookie when this page
         # reloads itself.
         return HTMLResponse('<!doctype html><meta http-equiv="refresh" content="0"><title>Penstock</title>')
-    path, query = request.url.path, request.url.query
+    path = request.url.path
+    query = request.url.query
     return _form(request, f"{path}?{query}" if query and request.method == "GET" else path, problem)
 
 

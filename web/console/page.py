@@ -135,7 +135,8 @@ def action(path: str) -> Callable[[Action], Action]:
                     done = await function(view, form, **request.path_params)
                 if isinstance(done, Secret):
                     return templates.TemplateResponse(request, "secret.html", done._asdict())
-                note, then = {"text": done.text, "link": done.link}, done.then or then
+                note = {"text": done.text, "link": done.link}
+                then = done.then or then
             except PenstockError as error:
                 note = {"error": str(error)}
             view.sampler.forget()

@@ -103,7 +103,8 @@ class Sampler:
         if self._overview is None:
             overview = await self.client.overview()
             await asyncio.sleep(FIRST_S)
-            self._overview, self._opened_at = overview, overview.at
+            self._overview = overview
+            self._opened_at = overview.at
         elif time.monotonic() - self._looked_at > GAP_S:  # The rates would be the mean of the whole pause.
             await self._overview.refresh()
             await asyncio.sleep(FIRST_S)

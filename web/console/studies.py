@@ -70,7 +70,8 @@ async def study_of(view: View, queue: str, spans: Sequence[Span], version: Any) 
 
 
 async def _read(view: View, queue: str, spans: Sequence[Span]) -> Study:
-    began_s, timeline = time.monotonic(), Timeline()
+    began_s = time.monotonic()
+    timeline = Timeline()
     summary = await view.client._run(Summary(queue, spans).read(spans, timeline.add))
     html = Markup(study_panels(summary, timeline.data(summary), view.root))  # `study_panels` escapes
     now_s = time.monotonic()

@@ -37,7 +37,8 @@ def cut(text: str, size: int) -> str:
 
 def linked(text: str, root: str, queues: Collection[str] | None = None) -> Markup:
     """Return `text` as HTML with job ids turned into links. If `queues` is given, link only the ids in those queues."""
-    parts, at = [], 0
+    parts = []
+    at = 0
     for found in JOB_IDS.finditer(text := visible(text)):
         if queues is None or found[1] in queues:
             link = Markup('<a href="{}/jobs/{}">{}</a>').format(root, found[0], found[0])

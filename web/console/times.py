@@ -16,7 +16,8 @@ FAR_APART: Final = (timezone(timedelta(hours=-12)), timezone(timedelta(hours=14)
 
 def time_in(form: Mapping[str, Any], field: str) -> datetime:
     """Parse a form field as a time in the zone given by the `zone` field. Raise InvalidArgument if that fails."""
-    text, name = str(form.get(field, "")), str(form.get("zone", "")).strip()
+    text = str(form.get(field, ""))
+    name = str(form.get("zone", "")).strip()
     now = datetime.now(UTC)
     if name:
         return past_moment(text, now.astimezone(_zone(name)), field)

@@ -89,7 +89,8 @@ class View:
 
         Pages use this only to hide buttons that would not work. The broker enforces the permissions.
         """
-        rule, who = OPERATIONS[operation].rule, self.identity
+        rule = OPERATIONS[operation].rule
+        who = self.identity
         needed = rule.rights | ({rule.own} if rule.own else set())
         if who.user is None or not needed:
             return True

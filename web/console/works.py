@@ -23,7 +23,8 @@ class Work:
 
     def __init__(self, title: str, parts: AsyncIterator[int], total: int | None = None) -> None:
         self.id = next(_numbers)
-        self.title, self.total = title, total
+        self.title = title
+        self.total = total
         self.done = 0
         self.error = ""
         self.ended_at: float | None = None

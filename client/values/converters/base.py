@@ -64,7 +64,8 @@ class Converter:
         return self.arguments
 
     def _reaches(self, is_match: Callable[[Converter], Any], follow: Callable[[Converter], Any]) -> bool:
-        pending, seen = [self], {self}
+        pending = [self]
+        seen = {self}
         while pending and len(seen) < NODES_MAX:
             converter = pending.pop()
             if is_match(converter):

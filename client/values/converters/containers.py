@@ -93,7 +93,8 @@ class MappingConverter(Converter):
     def _rebuild(self, plain: Any, where: str, reading: Reading) -> Any:
         if not isinstance(plain, dict):
             return super()._rebuild(plain, where, reading)
-        key_types, item_types = self._key.kept_types, self._item.kept_types
+        key_types = self._key.kept_types
+        item_types = self._item.kept_types
         rebuilt = {}
         for plain_key, item in plain.items():
             key = plain_key
@@ -123,9 +124,10 @@ class MappingConverter(Converter):
         return isinstance(value, dict) and (self.check is None or self.check(value))
 
     def list_parts(self, value: Any) -> Iterator[Part]:
-        for key, item in value.items() if isinstance(value, dict) else ():
-            yield self._key, key
-            yield self._item, item
+        if isinstance(value, dict):
+            for key, item in value.items():
+                yield self._key, key
+                yield self._item, item
 
     def restore(self, plain: Any, classes: Container[str]) -> Any:
         if not self._has_part_with_lost_class or type(plain) is not dict:

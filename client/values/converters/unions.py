@@ -103,7 +103,9 @@ class UnionConverter(Converter):
 
     def _choose_record(self, plain: dict[str, Any], where: str, reading: Reading) -> Any:
         """Rebuild an event as the class that has all its fields, or else as the class with its tag. Never guess."""
-        fitting, tagged, reasons = [], [], []
+        fitting = []
+        tagged = []
+        reasons = []
         for member in self._records:
             try:
                 record = member.rebuild(plain, where, reading)

@@ -109,7 +109,8 @@ async def cancel(view: View, form: FormData, queue: str, offset: int) -> Done:
 
 @action("/jobs/{queue}/{offset:int}/retry")
 async def retry(view: View, form: FormData, queue: str, offset: int) -> Done:
-    job, fresh = view.client.job(f"{queue}/{offset}"), bool(form.get("fresh"))
+    job = view.client.job(f"{queue}/{offset}")
+    fresh = bool(form.get("fresh"))
     details = await job.describe()
     if details.status == JobStatus.CANCELLED and not details.retried_as:
         (again,) = await view.client.job_array(job.id).retry(fresh=fresh, status=JobStatus.CANCELLED)

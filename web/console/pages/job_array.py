@@ -34,7 +34,9 @@ from ..works import Work
 from .jobs import ROWS, Row, row_of
 
 SQUARES_MAX: Final = 10_000  # With more jobs than this, each square represents BLOCK or more consecutive jobs.
-LINK_MAX, NAME_MAX = 200, 100  # The longest link and the longest file name, in characters.
+# The longest link and the longest file name, in characters.
+LINK_MAX = 200
+NAME_MAX = 100
 LINES: Final = 500  # The number of CSV lines to send in one chunk.
 
 
@@ -42,7 +44,8 @@ LINES: Final = 500  # The number of CSV lines to send in one chunk.
 async def job_array(view: View, queue: str, parts: str) -> dict[str, Any]:
     id = f"{queue}/{parts}"
     _, spans = parse_array_id(id)
-    total, last = sum(count for _, count in spans), max(map(sum, spans)) - 1
+    total = sum(count for _, count in spans)
+    last = max(map(sum, spans)) - 1
     info = await view.described(queue, QUEUE)
     # The cached info may be stale, so ask the broker again before failing.
     if last >= info.next and last >= (info := await view.client.describe(queue)).next:
@@ -52,9 +55,11 @@ async def job_array(view: View, queue: str, parts: str) -> dict[str, Any]:
     failed: Sequence[Row] = ()
     retried = (await view.sampler.shared(("statuses", queue), lambda: view.client.count_jobs(queue)))[RETRIED]
     try:
-        study, is_reading = await study_of(view, queue, spans, retried), True
+        study = await study_of(view, queue, spans, retried)
+        is_reading = True
     except InvalidArgument:  # The broker is older than 0.4.0, and keeps no run records.
-        study, is_reading = None, False
+        study = None
+        is_reading = False
     retries = [] if study is None else study.summary.retries
     try:
         if size == 1:
@@ -102,11 +107,13 @@ def _in_order(jobs: Sequence[Neighbours], spans: Sequence[Span]) -> list[Neighbo
     """Return the statuses of the jobs in `spans`, in that order. `jobs` has their statuses in offset order."""
     found = []
     for first, count in spans:
-        at, end = bisect_right(jobs, first, key=lambda each: each.first) - 1, first + count
+        at = bisect_right(jobs, first, key=lambda each: each.first) - 1
+        end = first + count
         while first < end:
             stop = min(end, jobs[at].first + jobs[at].count)
             found.append(jobs[at]._replace(first=first, count=stop - first))
-            at, first = at + 1, stop
+            at = at + 1
+            first = stop
     return found
 
 

@@ -30,7 +30,8 @@ from ..works import Work
 ROWS: Final = 50
 # The most requests to the broker for counting the jobs that match a search, per refresh and in total. Each takes up to
 # 16 ms.
-MATCH_REQUESTS, MATCH_REQUESTS_MAX = 8, 200
+MATCH_REQUESTS = 8
+MATCH_REQUESTS_MAX = 200
 RESULTS: Final = 100  # The number of job results to fetch at once for a download. Each can be several megabytes.
 PERIODS: Final[Mapping[str, str]] = {
     "": "at any time", "5m": "in the last 5 minutes", "1h": "in the last hour", "1d": "in the last day",
@@ -74,7 +75,9 @@ async def jobs(view: View) -> dict[str, Any]:
         used.sort(key=lambda it: (-it.dead, -it.ready - it.leased - it.delayed - it.waiting, -it.settled, it.name))
         return common | {"queues": used[:ROWS], "size": len(used)}
     statuses = await view.sampler.shared(("statuses", queue), lambda: view.client.count_jobs(queue))
-    found, now, known = await _found(view, queue), time.time(), counts.queues.get(queue)
+    found = await _found(view, queue)
+    now = time.time()
+    known = counts.queues.get(queue)
     return common | {
         "matches": await _matches(view, queue, statuses) if found.next is not None else None,
         "statuses": {str(status): statuses[status] for status in SEARCHED if statuses.get(status)},
@@ -148,7 +151,8 @@ def row_of(job: JobRow, now: float) -> Row:
 @action("/jobs")
 async def act_on_many(view: View, form: FormData) -> Done:
     """Retry or cancel the selected jobs, or all jobs that match the filters."""
-    what, queue = str(form.get("do", "")), str(form.get("queue", ""))
+    what = str(form.get("do", ""))
+    queue = str(form.get("queue", ""))
     if what not in ACTIONS:
         raise InvalidArgument(f"{what!r} is not a valid action", "use the buttons of the page")
     offsets = [str(offset) for offset in form.getlist("offset")]

@@ -29,7 +29,10 @@ from ..page import page
 from ..studies import ended_pools, recent_studies
 from ..view import View
 
-ALERTS, BUSIEST, LINES = 5, 12, 8  # The number of alerts, queues and events that the home page shows.
+# The number of alerts, queues and events that the home page shows.
+ALERTS = 5
+BUSIEST = 12
+LINES = 8
 NOTABLE: Final = (
     "job.dead", "queue.*", "topic.*", "group.*", "table.*", "schedule.paused", "schedule.skipped", "node.*", "member.*",
     "pool.*",

@@ -73,7 +73,8 @@ def _chosen(
 
 
 def _matching(rows: Iterable[QueueCounts], args: Mapping[str, str]) -> list[QueueCounts]:
-    fits, (_, is_wanted) = matcher(args.get("match", "").strip()), STATES.get(args.get("state", ""), STATES[""])
+    fits = matcher(args.get("match", "").strip())
+    (_, is_wanted) = STATES.get(args.get("state", ""), STATES[""])
     return [it for it in rows if fits(it.name) and is_wanted(it)]
 
 
@@ -171,7 +172,8 @@ class Errors(NamedTuple):
 async def _errors(view: View, info: QueueInfo) -> Errors | None:
     if not info.dead_letters or not view.may("jobs", info.name):
         return None
-    now_s, before = time.monotonic(), view.state.get("errors", (0, -ERRORS_S, None))
+    now_s = time.monotonic()
+    before = view.state.get("errors", (0, -ERRORS_S, None))
     if before[0] != info.dead_letters and now_s >= before[1] + ERRORS_S:
         view.state["errors"] = before = info.dead_letters, now_s, await _count_errors(view, info.name)
     found: Errors | None = before[2]

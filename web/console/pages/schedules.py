@@ -129,7 +129,8 @@ def _upcoming(info: ScheduleInfo) -> list[int]:
 @action("/schedules/new")
 async def add(view: View, form: FormData) -> Done:
     given = {name: str(form.get(name, "")).strip() for name in ("name", "queue", "cron", "tz", "every", "task")}
-    name, queue = given.pop("name"), given.pop("queue")
+    name = given.pop("name")
+    queue = given.pop("queue")
     options: dict[str, Any] = {key: value for key, value in given.items() if value}
     await view.client.schedules.add(name, queue, json_argument(form), **options)
     return Done(f"The schedule {name} was created.", then=f"/schedules/{name}")

@@ -72,7 +72,8 @@ async def delete(view: View, form: FormData, name: str) -> Done:
 @action("/tables/{name}/put")
 async def put(view: View, form: FormData, name: str) -> Done:
     """Write a row, unless it has changed since the page was opened."""
-    key, version = str(form.get("key", "")), str(form.get("version", "0"))
+    key = str(form.get("key", ""))
+    version = str(form.get("version", "0"))
     await view.client.table(name).put(key, json_argument(form, "value"), int(version) if version.isdecimal() else 0)
     return Done(f"The row {key} was written.", then=f"/tables/{name}/row{query_text({'id': key})}")
 

@@ -32,7 +32,8 @@ ENDS: Final[Mapping[str, Start]] = {"earliest": "earliest", "latest": "latest"}
 @page("/topics", "topics.html")
 async def topics(view: View) -> dict[str, Any]:
     counts = await view.sampler.overview()
-    fits, sorted_ = matcher(view.arg("match")), sorting(view, "name", SORTS)
+    fits = matcher(view.arg("match"))
+    sorted_ = sorting(view, "name", SORTS)
     everything = [it for it in counts.queues.values() if it.kind == TOPIC]
     names = view.kept(
         "rows", lambda: [it.name for it in sorted_by(filter(lambda it: fits(it.name), everything), *sorted_)]
@@ -74,7 +75,8 @@ async def topic(view: View, name: str) -> dict[str, Any]:
 
 async def _messages(view: View, name: str, start: Start) -> list[tuple[int, int, str, str]]:
     """Return the offset, time in milliseconds, key and body of one page of messages, starting at `start`."""
-    found, size = [], 0
+    found = []
+    size = 0
     async for it in view.client.replay(name, start):
         found.append((it.offset, round(it.timestamp * 1000), it.key or "", body_text(it.body, 500)))
         size += len(it.body)

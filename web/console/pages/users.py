@@ -21,7 +21,8 @@ AUDIT: Final = 200  # The number of audit records to show.
 
 @page("/users", "users.html")
 async def users(view: View) -> dict[str, Any]:
-    is_admin, has_users = view.may("users"), view.has_users
+    is_admin = view.may("users")
+    has_users = view.has_users
     fits = matcher(view.arg("match"))
     found = await view.client.users.list() if is_admin and has_users else []
     clients = await view.client.users.clients() if is_admin else []
@@ -37,7 +38,8 @@ async def users(view: View) -> dict[str, Any]:
 
 @page("/users/{name}", "user.html")
 async def user(view: View, name: str) -> dict[str, Any]:
-    is_self, is_admin = name == view.identity.user, view.may("users")
+    is_self = name == view.identity.user
+    is_admin = view.may("users")
     if not is_self and not is_admin:
         raise NotFound(f"you may not see the user {name!r}", "ask an admin")
     info = await view.client.users.get(name) if is_admin else UserInfo(name, view.identity.roles, False)
@@ -69,7 +71,8 @@ async def audit(view: View) -> dict[str, Any]:
 
 @action("/users/new")
 async def add(view: View, form: FormData) -> Done:
-    name, password = str(form.get("name", "")).strip(), str(form.get("password", ""))
+    name = str(form.get("name", "")).strip()
+    password = str(form.get("password", ""))
     await view.client.users.add(name, password or None, _words(form, "roles"))
     return Done(f"The user {name} was created.", then=f"/users/{name}")
 
@@ -117,7 +120,8 @@ async def remove(view: View, form: FormData, name: str) -> Done:
 
 @action("/users/{name}/tokens/new")
 async def add_token(view: View, form: FormData, name: str) -> Secret:
-    token, ttl = str(form.get("token", "")).strip(), str(form.get("ttl", "")).strip()
+    token = str(form.get("token", "")).strip()
+    ttl = str(form.get("ttl", "")).strip()
     owner = None if name == view.identity.user else name
     text = await view.client.users.add_token(token, _words(form, "scope") or None, ttl or None, owner)
     return Secret(f"The token {token} of {name}", text, f"/users/{name}")
