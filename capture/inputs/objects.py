@@ -7,7 +7,7 @@ import logging
 import os
 import sys
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache
 from types import BuiltinFunctionType, CodeType, FrameType, FunctionType, ModuleType
 from typing import Any, Final
@@ -104,6 +104,7 @@ def user_state() -> int:
         if cls in _CONTAINERS and len(value) > OBJECTS_MAX:
             parts.append(len(value))
         elif not issubclass(cls, type) or _is_users_code(value):
+            look: Callable[[Any], list[Any]]
             if cls is FunctionType:
                 look = _attached
             elif cls in _CONTAINERS:

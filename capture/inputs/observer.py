@@ -236,7 +236,7 @@ class Observer:
             elif library == "h5py":
                 more = _linked_in_hdf5(name)
             else:
-                more = ()
+                more = []
             for each in [name, *more]:
                 footprint.name(path_in(footprint, each), is_kept)
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Protocol, TypeVar
 
 from ...protocol.incarnations import INCARNATION, INCARNATIONS
@@ -73,7 +73,7 @@ class QueueRef:
             step = next(steps)
             while True:
                 tied = None
-                for each in (step,) if isinstance(step, Request) else step.requests if type(step) is AllOf else ():
+                for each in _list_requests(step):
                     args = each.args
                     if (args.get("queue") or args.get("topic")) == self.name and INCARNATIONS not in args:
                         tied = tied or each
@@ -99,6 +99,13 @@ class QueueRef:
         except StopIteration as end:
             result: T = end.value
             return result
+
+
+def _list_requests(step: object) -> Sequence[Request]:
+    """Return the requests that a step sends."""
+    if isinstance(step, Request):
+        return (step,)
+    return step.requests if type(step) is AllOf else ()
 
 
 def _is_stale(holder: Holder) -> bool:
