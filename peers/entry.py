@@ -14,7 +14,7 @@ from .commands import CODES, KINDS, WITH_LATE_FIELD, Command, Noop
 
 _CHECK = struct.Struct(">I")
 _FRONT = struct.Struct(">QQI")  # A log entry's fixed header: the term, stamp_ms, and the length of the msgpack part.
-# The fields of _FRONT preceded by the entry's index, which is checksummed but not stored.
+# The fields of _HEADER preceded by the entry's index, which is checksummed but not stored.
 _CHECKED = struct.Struct(">QQQI")
 _HEAD = _CHECK.size + _FRONT.size
 
@@ -22,8 +22,8 @@ _HEAD = _CHECK.size + _FRONT.size
 class CorruptEntry(Exception):
     """A log entry on disk is damaged. It is never served: the node stops and reports the entry's index."""
 
-    def __init__(self, index: int, what: str) -> None:
-        super().__init__(f"log entry {index} is corrupt: {what}")
+    def __init__(self, index: int, problem: str) -> None:
+        super().__init__(f"log entry {index} is corrupt: {problem}")
         self.index = index
 
 
@@ -66,15 +66,17 @@ def encode(entry: Entry) -> bytes:
     code = CODES[type(command)]
     if code in WITH_LATE_FIELD and not command[-1]:
         command = command[:-1]
+
     fields: tuple[Any, ...] = (entry.session, entry.sequence, code, command, entry.request_crc)
     if entry.values:
         fields += (entry.act, entry.once, entry.values)
     elif entry.act is not None or entry.once:
         fields += (entry.act, entry.once) if entry.once else (entry.act,)
-    head = Packer().pack(fields)
-    front = _CHECKED.pack(entry.index, entry.term, entry.stamp_ms, len(head)) + head
-    check = zlib.crc32(entry.payload, zlib.crc32(front))
-    return b"".join((_CHECK.pack(check), front[8:], entry.payload))
+
+    packed_fields = Packer().pack(fields)
+    prefix = _CHECKED.pack(entry.index, entry.term, entry.stamp_ms, len(packed_fields)) + packed_fields
+    checksum = zlib.crc32(entry.payload, zlib.crc32(prefix))
+    return b"".join((_CHECK.pack(checksum), prefix[8:], entry.payload))
 
 
 def verify(index: int, raw: bytes) -> None:
@@ -117,13 +119,15 @@ def decode(index: int, raw: bytes) -> Entry:
     verify(index, raw)
     term, stamp_ms, length = _FRONT.unpack_from(raw, _CHECK.size)
     end = _HEAD + length
+
     # The trailing fields are optional: disk format 5 has no request checksum, and most entries lack the others too.
-    session, sequence, code, fields, *more = msgpack.unpackb(raw[_HEAD:end], use_list=False)
+    session, sequence, code, fields, *optional_fields = msgpack.unpackb(raw[_HEAD:end], use_list=False)
     try:
         command = KINDS[code](*fields)
     except (KeyError, TypeError):
-        what = f"command {code} ({len(fields)} fields) is unknown: was it written by a newer version?"
-        raise UnknownCommand(index, what) from None
-    if len(more) > 1 and more[1] is not None:
-        more[1] = Act(*more[1])
-    return Entry(index, term, stamp_ms, session, sequence, command, raw[end:], *more)
+        problem = f"command {code} ({len(fields)} fields) is unknown: was it written by a newer version?"
+        raise UnknownCommand(index, problem) from None
+
+    if len(optional_fields) > 1 and optional_fields[1] is not None:
+        optional_fields[1] = Act(*optional_fields[1])
+    return Entry(index, term, stamp_ms, session, sequence, command, raw[end:], *optional_fields)

@@ -67,6 +67,7 @@ class Grant(NamedTuple):
                     f"{shown(text)} has a pattern", f"this right applies everywhere: give just {right}"
                 )
             return cls(right)
+
         if pattern != EVERYTHING and not NAME_PATTERN.fullmatch(pattern.removesuffix(".*")):
             raise InvalidArgument(
                 f"{shown(text)} does not say for which queues",
@@ -126,10 +127,10 @@ ROLES: Mapping[str, Grants] = {
 
 def rights_on(name: str, grants: Iterable[Grant]) -> frozenset[str]:
     """Return the rights that these grants give on a queue or topic."""
-    found = {grant.right for grant in grants if grant.covers(name)}
-    if ADMIN in found:
+    rights = {grant.right for grant in grants if grant.covers(name)}
+    if ADMIN in rights:
         return frozenset(RIGHTS)
-    return frozenset(found | {SEE} if found else found)
+    return frozenset(rights | {SEE} if rights else rights)
 
 
 def describe_scope(scope: Iterable[Grant | str]) -> str:
@@ -146,13 +147,13 @@ def explain_denial(grants: Iterable[Grant], scope: Scope, rights: Iterable[str],
     if scope is None:
         return remedy
 
-    wanted = frozenset(rights)
-    limit = describe_scope(scope)
-    if wanted & rights_on(name, grants):
-        return f"{limit}: use another one"
-    if wanted & rights_on(name, scope):
+    required = frozenset(rights)
+    scope_text = describe_scope(scope)
+    if required & rights_on(name, grants):
+        return f"{scope_text}: use another one"
+    if required & rights_on(name, scope):
         return remedy
-    return f"{limit}, so another token is needed too; {remedy}"
+    return f"{scope_text}, so another token is needed too; {remedy}"
 
 
 class Rule(NamedTuple):

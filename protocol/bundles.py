@@ -55,15 +55,15 @@ class Reference(NamedTuple):
 def reference_in(headers: Mapping[str, Any] | None) -> Reference | None:
     """Return the bundle that a job's headers refer to, or None if they have no valid reference."""
     text = headers.get(BUNDLE) if headers else None
-    found = _REFERENCE.fullmatch(text) if type(text) is str else None
-    return None if found is None else Reference(*found.groups())
+    match = _REFERENCE.fullmatch(text) if type(text) is str else None
+    return None if match is None else Reference(*match.groups())
 
 
 def pool_client_name(name: str, host: str, pid: int, version: str, runs_bundles: bool) -> str:
     """Return a pool's client name. It includes the code version, so that every job outcome records that version."""
     code = f", code {version}{' or bundles' if runs_bundles else ''}"
-    place = f" on {host[:50]}:{pid}"
-    return f"pool {name}"[: OWNER_MAX - len(place) - len(code)] + place + code
+    location = f" on {host[:50]}:{pid}"
+    return f"pool {name}"[: OWNER_MAX - len(location) - len(code)] + location + code
 
 
 def is_pool_on(client: str, host: str) -> bool:
@@ -74,5 +74,5 @@ def is_pool_on(client: str, host: str) -> bool:
 @lru_cache(maxsize=1_000)
 def code_of_owner(owner: str | None) -> tuple[str | None, bool]:
     """Return (code version, whether the pool also runs code sent with jobs), parsed from a pool's client name."""
-    found = _POOL_NAME.search(owner or "")
-    return (None, False) if found is None else (found[1], bool(found[2]))
+    match = _POOL_NAME.search(owner or "")
+    return (None, False) if match is None else (match[1], bool(match[2]))

@@ -30,7 +30,7 @@ NUMBER_BYTES: Final = 8
 REMOVED: Final = b"-"
 # For estimating how long a checkpoint takes: writing one chunk of pending messages counts as this many small rows.
 CHUNK_ROWS: Final = 8
-# A chunk of pending messages is rewritten on disk once less than 1/LEFT_MIN of its stored ranges are left.
+# A chunk of pending messages is rewritten on disk once less than 1/REWRITE_RATIO of its stored ranges are left.
 LEFT_MIN: Final = 8
 
 
@@ -69,25 +69,27 @@ class PendingChunks:
         chunk = self._chunks.get(number)
         if chunk is None:
             chunk = self._chunks[number] = Chunk(array("q"), array("q"))
+
         firsts, fields = chunk
         if not firsts or firsts[-1] < item.first:
             firsts.append(item.first)
             fields.extend(item)
         else:
-            at = bisect_left(firsts, item.first)
-            firsts.insert(at, item.first)
-            fields[at * FIELDS : at * FIELDS] = array("q", item)
+            index = bisect_left(firsts, item.first)
+            firsts.insert(index, item.first)
+            fields[index * FIELDS : index * FIELDS] = array("q", item)
         self._note_change(number)
 
     def remove(self, first: int) -> None:
         """Remove the range that starts at `first`."""
         number = first >> CHUNK_BITS
         firsts, fields = self._chunks[number]
-        at = bisect_left(firsts, first)
-        assert firsts[at] == first, first
-        del firsts[at], fields[at * FIELDS : (at + 1) * FIELDS]
+        index = bisect_left(firsts, first)
+        assert firsts[index] == first, first
+        del firsts[index], fields[index * FIELDS : (index + 1) * FIELDS]
         if not firsts:
             del self._chunks[number]
+
         if number in self._changed:
             return
         removed = self._removed.get(number)
@@ -95,6 +97,7 @@ class PendingChunks:
             removed = self._removed[number] = bytearray(1 << CHUNK_BITS >> 3)
         bit = first & CHUNK_MASK
         removed[bit >> 3] |= 1 << (bit & 7)
+
         if number not in self._thinned:
             self._thinned.add(number)
             self._store.note(self)
@@ -114,11 +117,12 @@ class PendingChunks:
         chunk = self._chunks.get(offset >> CHUNK_BITS)
         if chunk is None:
             return None
+
         firsts, fields = chunk
-        at = (bisect_right(firsts, offset) - 1) * FIELDS
-        if at < 0 or offset >= fields[at + 1]:
+        start = (bisect_right(firsts, offset) - 1) * FIELDS
+        if start < 0 or offset >= fields[start + 1]:
             return None
-        return PendingRange(*fields[at : at + FIELDS])
+        return PendingRange(*fields[start : start + FIELDS])
 
     def lowest(self) -> int | None:
         """Return the lowest pending offset, or None."""
@@ -128,16 +132,16 @@ class PendingChunks:
         """Yield all ranges in offset order."""
         for number in sorted(self._chunks):
             fields = self._chunks[number].fields
-            for at in range(0, len(fields), FIELDS):
-                yield PendingRange(*fields[at : at + FIELDS])
+            for start in range(0, len(fields), FIELDS):
+                yield PendingRange(*fields[start : start + FIELDS])
 
     def between(self, first: int, end: int) -> Iterator[PendingRange]:
         """Yield the ranges that overlap [first, end), in offset order."""
         for number in range(first >> CHUNK_BITS, ((end - 1) >> CHUNK_BITS) + 1):
             fields = self._chunks[number].fields if number in self._chunks else ()
-            for at in range(0, len(fields), FIELDS):
-                if first < fields[at + 1] and fields[at] < end:
-                    yield PendingRange(*fields[at : at + FIELDS])
+            for start in range(0, len(fields), FIELDS):
+                if first < fields[start + 1] and fields[start] < end:
+                    yield PendingRange(*fields[start : start + FIELDS])
 
     def due_between(self, least_ms: int, most_ms: int, moment_ms: int) -> Iterator[PendingRange]:
         """Yield the ranges whose `due_ms` is in [least_ms, most_ms] or is a wall-clock time up to `moment_ms`.
@@ -148,9 +152,9 @@ class PendingChunks:
         """
         for number in sorted(self._chunks):
             fields = self._chunks[number].fields
-            for at, due_ms in enumerate(fields[DUE_AT::FIELDS]):
+            for index, due_ms in enumerate(fields[DUE_AT::FIELDS]):
                 if least_ms <= due_ms <= most_ms or MOMENT <= due_ms <= moment_ms:
-                    yield PendingRange(*fields[at * FIELDS : (at + 1) * FIELDS])
+                    yield PendingRange(*fields[index * FIELDS : (index + 1) * FIELDS])
 
     # -- disk --------------------------------------------------------------------------------------------------------
 
@@ -164,10 +168,12 @@ class PendingChunks:
             if removed is not None and number not in self._changed and chunk is not None and _is_full(chunk, removed):
                 cells[key + REMOVED] = bytes(removed)
                 continue
+
             cells[key] = None if chunk is None else chunk.fields.tobytes()
             if removed is not None:
                 cells[key + REMOVED] = None
                 del self._removed[number]
+
         self._changed, self._thinned = set(), set()
 
     def restore(self) -> None:
@@ -179,14 +185,15 @@ class PendingChunks:
                 fields = array("q", value)
                 self._chunks[number] = Chunk(fields[::FIELDS], fields)
                 continue
+
             self._removed[number] = bytearray(value)
             firsts, fields = self._chunks[number]
-            left = array("q")
-            for at, first in enumerate(firsts):
+            remaining = array("q")
+            for index, first in enumerate(firsts):
                 bit = first & CHUNK_MASK
                 if not value[bit >> 3] >> (bit & 7) & 1:
-                    left.extend(fields[at * FIELDS : (at + 1) * FIELDS])
-            self._chunks[number] = Chunk(left[::FIELDS], left)
+                    remaining.extend(fields[index * FIELDS : (index + 1) * FIELDS])
+            self._chunks[number] = Chunk(remaining[::FIELDS], remaining)
 
     def pack(self) -> list[tuple[int, bytes]]:
         """Return all chunks, for computing a digest of the state."""
@@ -195,5 +202,5 @@ class PendingChunks:
 
 def _is_full(chunk: Chunk, removed: bytearray) -> bool:
     """Return whether so many of a chunk's ranges are left that only a bitmap of the removed ones is written."""
-    left = len(chunk.firsts)
-    return left * LEFT_MIN >= left + int.from_bytes(removed, "big").bit_count()
+    remaining = len(chunk.firsts)
+    return remaining * LEFT_MIN >= remaining + int.from_bytes(removed, "big").bit_count()

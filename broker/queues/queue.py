@@ -80,8 +80,8 @@ class RateLimiter:
         """Return the time at which one more message may be delivered."""
         messages = rate[0]
         period_us = rate[1] * US
-        one_us = -(-period_us // messages)
-        return -(-(self.next_us - max(BURST_US, one_us) + one_us) // US)
+        interval_us = -(-period_us // messages)
+        return -(-(self.next_us - max(BURST_US, interval_us) + interval_us) // US)
 
 
 class Queue:
@@ -176,7 +176,9 @@ class Queue:
 
     def has_inherited_limit(self) -> bool:
         """Return whether a task has declared the same `max_failures` that the queue has."""
-        return any(each.get("max_failures", 0) == self.options.max_failures for each in self.task_options.values())
+        return any(
+            options.get("max_failures", 0) == self.options.max_failures for options in self.task_options.values()
+        )
 
     def overrides(self) -> dict[str, Any]:
         """Return the retry options that were set, with their values."""
@@ -188,10 +190,10 @@ class Queue:
         """Raise QueueFull if adding `count` messages, of `size` bytes in total, would exceed a limit."""
         options = self.options
         if options.max_messages is not None:
-            held = self.groups[""].unfinished_count(self.next)
-            if held + count > options.max_messages:
+            unfinished = self.groups[""].unfinished_count(self.next)
+            if unfinished + count > options.max_messages:
                 raise QueueFull(
-                    Fullness(held, options.max_messages, MESSAGES, count).describe(self.name),
+                    Fullness(unfinished, options.max_messages, MESSAGES, count).describe(self.name),
                     "try again when some are done, or raise max_messages",
                 )
         if options.max_bytes is not None and self.bytes + size > options.max_bytes:
@@ -224,30 +226,34 @@ class Queue:
 
         Returns the dropped extents and whether more remain.
         """
-        keeps_from = self.first_needed
-        gone: list[Extent] = []
-        spent = 0
+        first_needed = self.first_needed
+        dropped: list[Extent] = []
+        work = 0
         if self.kind == QUEUE and (kinds := self.groups[""].kinds).blocks.values:
-            kinds.drop_below(keeps_from, self.next)
-        while self.dropped < keeps_from:
+            kinds.drop_below(first_needed, self.next)
+
+        while self.dropped < first_needed:
             if self.holes.total and self.holes.start == self.dropped:
                 self.dropped = self.holes.pop_first()[1]
                 continue
+
             extent = self.extents.at(self.dropped)
             end = extent.first + extent.count
-            if end > keeps_from:
+            if end > first_needed:
                 break
-            if spent >= DROP_MAX:
-                return gone, True
-            spent += 1
+            if work >= DROP_MAX:
+                return dropped, True
+
+            work += 1
             if extent.keys is not None or extent.properties is not None:
-                names = len(extent.keys or ()) + len((extent.properties or {}).get("ids", ()))
-                spent += names // NAMES
-            gone.append(extent)
+                name_count = len(extent.keys or ()) + len((extent.properties or {}).get("ids", ()))
+                work += name_count // NAMES
+
+            dropped.append(extent)
             self.extents.drop(extent)
             self.bytes -= self.sizes.drop(extent) if extent.first < self.sizes.end else extent.size
             self.dropped = end
-        return gone, False
+        return dropped, False
 
     def drop_between(self, first: int, end: int) -> list[Extent]:
         """Drop and return the extents (stored batches of messages) that have no unfinished message left.
@@ -256,14 +262,14 @@ class Queue:
         """
         ended = self.groups[""].ended
         self.groups[""].kinds.drop_between(first, end, ended)
-        gone: list[Extent] = []
+        dropped: list[Extent] = []
         for extent, _, _ in list(self.extents.between(first, end)):
             if (stop := ended.end_at(extent.first)) is not None and extent.end <= stop:
-                gone.append(extent)
+                dropped.append(extent)
                 self.extents.drop(extent)
                 self.bytes -= self.sizes.drop(extent) if extent.first < self.sizes.end else extent.size
                 self.holes.add(extent.first, extent.end)
-        return gone
+        return dropped
 
     def oldest_ms(self, now_ms: int) -> int | None:
         """Return the age of the oldest message that is still needed, or None if there is none."""
@@ -312,11 +318,11 @@ class Queue:
 
 def queues_with_cells(store: RowStore) -> set[int]:
     """Return the ids of the queues with pending messages, job dependencies or a job kind index on disk."""
-    found: set[int] = set()
+    queue_ids: set[int] = set()
     for kind in (PENDING, WAITING_BATCH, AWAITED, JOB_KINDS):
         start = kind
-        while first := store.disk.rows("cells", start, kind + END, 1):
-            queue_id = int.from_bytes(first[0][0][len(kind) :][:4], "big")
-            found.add(queue_id)
+        while rows := store.disk.rows("cells", start, kind + END, 1):
+            queue_id = int.from_bytes(rows[0][0][len(kind) :][:4], "big")
+            queue_ids.add(queue_id)
             start = kind + (queue_id + 1).to_bytes(4, "big")
-    return found
+    return queue_ids

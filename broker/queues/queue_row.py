@@ -82,30 +82,36 @@ class QueueRow(NamedTuple):
             return not self.deleted
         if self.options.get("max_bytes") and self.size > (self.sizes[0] if self.sizes else 0):
             return False
+
         groups = [GroupRow(*fields) for fields in self.groups]
         first_needed = groups[0].floor if self.kind == QUEUE else self.trimmed
-        has_rests = self.deleted or self.dropped < first_needed or self.job_records[1] or self.held
-        return not has_rests and not any(group.leases for group in groups)
+        needs_cleanup = self.deleted or self.dropped < first_needed or self.job_records[1] or self.held
+        return not needs_cleanup and not any(group.leases for group in groups)
 
 
 def row_of(queue: Queue, leases: list[Lease]) -> tuple[Any, ...]:
     """Build the checkpoint row for a queue and its leases."""
-    of_group: dict[str, list[Lease]] = {}  # Group the leases in one pass, because a topic may have a thousand groups.
+    leases_by_group: dict[
+        str, list[Lease]
+    ] = {}  # Group the leases in one pass, because a topic may have a thousand groups.
     for lease in leases:
-        of_group.setdefault(lease.group.name, []).append(lease)
+        leases_by_group.setdefault(lease.group.name, []).append(lease)
+
     options = options_of(queue.options, queue.kind)
     for name in NEW_OPTIONS:  # Omit them if they are unused, so that earlier releases can read the row.
         if name in options and options[name] == OPTIONS[name].default:
             del options[name]
+
     row = QueueRow(
         queue.id, queue.name, queue.kind, options, queue.created_ms, queue.paused,
         queue.next, queue.dropped, queue.bytes, queue.trimmed, queue.deleted, queue.outcomes.pack(),
         queue.job_records.pack(), queue.holes.pack(), queue.next_group_id, queue.has_properties,
         queue.message_ids.count, queue.rate_limiter.next_us,
-        [_group_row(group, of_group.get(group.name, [])) for group in queue.groups.values()], queue.user,
+        [_group_row(group, leases_by_group.get(group.name, [])) for group in queue.groups.values()], queue.user,
         [*queue.task_options.items()], queue.arrays.pack(), sorted(queue.set_options.items()), queue.sizes.pack(),
         queue.incarnation, tuple(queue.outcomes.held),
     )  # fmt: skip
+
     # Omit unused trailing fields, so that earlier releases can read the row.
     end = len(row)
     while row._fields[end - 1] in row._field_defaults and not row[end - 1]:
@@ -120,13 +126,14 @@ def _group_row(group: Group, leases: list[Lease]) -> tuple[Any, ...]:
         group.skipped.pack(), None if group.keys is None else group.keys.pack(),
         [
             (
-                it.id, it.session, it.pull, it.ends_ms, it.since_ms, it.spans, sorted(it.running),
-                *(() if it.shared_by is None else (it.shared_by,)),
+                lease.id, lease.session, lease.pull, lease.ends_ms, lease.since_ms, lease.spans, sorted(lease.running),
+                *(() if lease.shared_by is None else (lease.shared_by,)),
             )
-            for it in sorted(leases, key=lambda it: it.id)
+            for lease in sorted(leases, key=lambda lease: lease.id)
         ],
         [] if group.suspects is None else group.suspects.pack(), group.kinds.names, group.user, kind_users,
     )  # fmt: skip
+
     if kind_users:
         return row
     if group.user:
@@ -163,6 +170,7 @@ def queue_of(row: QueueRow, store: RowStore, clock: WallClock) -> Queue:
     queue.has_properties = row.has_properties
     queue.holes = RangeSet.unpack(row.holes)
     queue.rate_limiter.next_us = row.rate_us
+
     queue.outcomes.restore(row.outcomes)
     queue.sizes.restore(row.sizes)
     queue.incarnation, queue.outcomes.held = row.incarnation, RangeSet(row.held)
@@ -172,6 +180,7 @@ def queue_of(row: QueueRow, store: RowStore, clock: WallClock) -> Queue:
     queue.next_group_id = row.next_group_id
     queue.user = row.user
     queue.task_options, queue.set_options = dict(row.task_options), dict(row.set_options)
+
     for fields in row.groups:
         group = _group_of(GroupRow(*fields), queue)
         queue.groups[group.name] = group

@@ -55,12 +55,14 @@ class IdleQueue:
     def _retention_ends(self, store: RowStore) -> Iterator[int]:
         row = stored_row(store, self.id)
         options = Options(**row.options)
+
         if row.arrays:
             (arrays := JobArrays(self.id, store)).restore(row.arrays)
             yield 0 if arrays.purged else arrays.ended_by(-1, 1)[1] + options.result_ttl_ms
         for _, step in islice(Outcomes(self.id, store).steps_after(0), 1):
             yield step[0].stamp_ms + options.result_ttl_ms
         yield MessageIds(self.id, store).next_recheck_ms()
+
         has_retention = (options.retention_ms, options.retention_bytes, options.retention_messages) != (None,) * 3
         if has_retention and Extents(self.id, store):
             # Only the loaded topic can tell when its messages expire, so report that they may have expired already.
@@ -81,14 +83,14 @@ class Queues(Mapping[str, Queue]):
         self.topic_count = 0
 
     def __getitem__(self, name: str) -> Queue:
-        found = self.named[name]
-        return self._load(found) if type(found) is IdleQueue else found
+        queue = self.named[name]
+        return self._load(queue) if type(queue) is IdleQueue else queue
 
     def get(self, name: str) -> Queue | None:  # type: ignore[override]  # that of Mapping takes twice as long
         if name not in self.named:
             return None
-        found = self.named[name]
-        return self._load(found) if type(found) is IdleQueue else found
+        queue = self.named[name]
+        return self._load(queue) if type(queue) is IdleQueue else queue
 
     def __contains__(self, name: object) -> bool:
         return name in self.named

@@ -18,26 +18,28 @@ class RangeIndex:
         # so it touches at most two buckets.
         self._buckets: dict[int, dict[int, set[Range]]] = {}
 
-    def add(self, found: Range) -> None:
-        bits = _bits(*found)
-        for number in _numbers(*found, bits):
-            self._buckets.setdefault(bits, {}).setdefault(number, set()).add(found)
+    def add(self, item: Range) -> None:
+        bits = _bits(*item)
+        for number in _numbers(*item, bits):
+            self._buckets.setdefault(bits, {}).setdefault(number, set()).add(item)
 
-    def remove(self, found: Range) -> None:
-        buckets = self._buckets[bits := _bits(*found)]
-        for number in _numbers(*found, bits):
-            buckets[number].discard(found)
+    def remove(self, item: Range) -> None:
+        buckets = self._buckets[bits := _bits(*item)]
+        for number in _numbers(*item, bits):
+            buckets[number].discard(item)
             if not buckets[number]:
                 del buckets[number]
 
     def overlapping(self, first: int, end: int) -> set[Range]:
         """Return the ranges that have an offset in [first, end)."""
-        found = set[Range]()
+        matches = set[Range]()
         for bits, buckets in self._buckets.items():
             numbers = _numbers(first, end, bits)
-            some = numbers if len(numbers) < len(buckets) else [it for it in buckets if it in numbers]
-            found.update(each for it in some for each in buckets.get(it, ()) if each[0] < end and first < each[1])
-        return found
+            candidates = numbers if len(numbers) < len(buckets) else [number for number in buckets if number in numbers]
+            matches.update(
+                item for number in candidates for item in buckets.get(number, ()) if item[0] < end and first < item[1]
+            )
+        return matches
 
 
 def _bits(first: int, end: int) -> int:

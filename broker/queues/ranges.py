@@ -48,39 +48,43 @@ class RangeSet:
         if not self._lows:
             self._insert_chunk(0, array("q", (start,)), array("q", (end,)))
             return
+
         chunk = max(0, bisect_right(self._lows, start) - 1)
         starts = self._starts[chunk]
         ends = self._ends[chunk]
-        at = bisect_left(starts, start)
-        before = ends[at - 1] if at else None
-        if at < len(starts):
-            behind = starts[at]
+        index = bisect_left(starts, start)
+
+        previous_end = ends[index - 1] if index else None
+        if index < len(starts):
+            next_start = starts[index]
         elif chunk + 1 < len(self._lows):
-            behind = self._lows[chunk + 1]
+            next_start = self._lows[chunk + 1]
         else:
-            behind = None
-        assert before is None or before <= start, "overlaps the range before"
-        assert behind is None or end <= behind, "overlaps the range behind"
-        if behind == end:
-            if at < len(starts):
-                end = ends[at]
-                self._delete(chunk, at)
+            next_start = None
+        assert previous_end is None or previous_end <= start, "overlaps the range before"
+        assert next_start is None or end <= next_start, "overlaps the range behind"
+
+        if next_start == end:
+            if index < len(starts):
+                end = ends[index]
+                self._delete(chunk, index)
             else:
                 end = self._ends[chunk + 1][0]
                 self._delete(chunk + 1, 0)
-        if before == start:
-            ends[at - 1] = end
+
+        if previous_end == start:
+            ends[index - 1] = end
         elif chunk < len(self._lows) and self._starts[chunk] is starts:
-            self._insert(chunk, at, start, end)
+            self._insert(chunk, index, start, end)
         else:  # Merging with the following range emptied this chunk and deleted it, so create it again.
             self._insert_chunk(chunk, array("q", (start,)), array("q", (end,)))
 
-    def _insert(self, chunk: int, at: int, start: int, end: int) -> None:
+    def _insert(self, chunk: int, index: int, start: int, end: int) -> None:
         starts = self._starts[chunk]
         ends = self._ends[chunk]
-        starts.insert(at, start)
-        ends.insert(at, end)
-        if at == 0:
+        starts.insert(index, start)
+        ends.insert(index, end)
+        if index == 0:
             self._lows[chunk] = start
         if len(starts) > CHUNK_MAX:
             half = len(starts) // 2
@@ -92,12 +96,12 @@ class RangeSet:
         self._starts.insert(chunk, starts)
         self._ends.insert(chunk, ends)
 
-    def _delete(self, chunk: int, at: int) -> None:
+    def _delete(self, chunk: int, index: int) -> None:
         starts = self._starts[chunk]
-        del starts[at], self._ends[chunk][at]
+        del starts[index], self._ends[chunk][index]
         if not starts:
             del self._lows[chunk], self._starts[chunk], self._ends[chunk]
-        elif at == 0:
+        elif index == 0:
             self._lows[chunk] = starts[0]
 
     def end_at(self, offset: int) -> int | None:
@@ -113,9 +117,9 @@ class RangeSet:
         chunk = bisect_right(self._lows, offset) - 1
         if chunk >= 0:
             starts = self._starts[chunk]
-            at = bisect_left(starts, offset)
-            if at < len(starts):
-                return starts[at]
+            index = bisect_left(starts, offset)
+            if index < len(starts):
+                return starts[index]
         return self._lows[chunk + 1] if chunk + 1 < len(self._lows) else None
 
     def pop_first(self) -> tuple[int, int]:
@@ -139,11 +143,12 @@ class RangeSet:
     def cut(self, start: int, end: int) -> None:
         """Remove the range [start, end), which must be entirely in the set."""
         chunk = bisect_right(self._lows, start) - 1
-        at = bisect_right(self._starts[chunk], start) - 1
-        low = self._starts[chunk][at]
-        high = self._ends[chunk][at]
+        index = bisect_right(self._starts[chunk], start) - 1
+        low = self._starts[chunk][index]
+        high = self._ends[chunk][index]
         assert low <= start < end <= high, (low, start, end, high)
-        self._delete(chunk, at)
+
+        self._delete(chunk, index)
         self.total -= high - low
         if low < start:
             self.add(low, start)
@@ -162,20 +167,20 @@ class RangeSet:
             if stop is not None:
                 yield start, min(stop, end)
                 start = stop
-            elif (behind := self.next_start(start)) is not None:
-                start = behind
+            elif (next_start := self.next_start(start)) is not None:
+                start = next_start
             else:
                 return
 
     def gaps(self, start: int, end: int) -> Iterator[tuple[int, int]]:
         """Yield the subranges of [start, end) that are not in the set."""
         while start < end:
-            inside = self.end_at(start)
-            if inside is not None:
-                start = inside
+            range_end = self.end_at(start)
+            if range_end is not None:
+                start = range_end
                 continue
-            behind = self.next_start(start)
-            stop = end if behind is None else min(end, behind)
+            next_start = self.next_start(start)
+            stop = end if next_start is None else min(end, next_start)
             yield start, stop
             start = stop
 
@@ -194,10 +199,12 @@ class RangeSet:
     @staticmethod
     def unpack(packed: tuple[bytes, bytes]) -> RangeSet:
         """Rebuild a set from the result of `pack`."""
-        made = RangeSet()
+        range_set = RangeSet()
         starts = array("q", packed[0])
         ends = array("q", packed[1])
-        for at in range(0, len(starts), CHUNK_MAX // 2):
-            made._insert_chunk(len(made._lows), starts[at : at + CHUNK_MAX // 2], ends[at : at + CHUNK_MAX // 2])
-        made.total = sum(ends) - sum(starts)
-        return made
+        for index in range(0, len(starts), CHUNK_MAX // 2):
+            range_set._insert_chunk(
+                len(range_set._lows), starts[index : index + CHUNK_MAX // 2], ends[index : index + CHUNK_MAX // 2]
+            )
+        range_set.total = sum(ends) - sum(starts)
+        return range_set

@@ -90,13 +90,13 @@ class Submitters:
 
         Call this if they differ from the previous message's (`latest`).
         """
-        kept = submitter[:NAME_MAX] if isinstance(submitter, str) else submitter
-        for kind, same in groupby(kinds if isinstance(kinds, tuple) and kinds else (kinds,)):
+        truncated = submitter[:NAME_MAX] if isinstance(submitter, str) else submitter
+        for kind, run in groupby(kinds if isinstance(kinds, tuple) and kinds else (kinds,)):
             self._firsts.append(first)
             # An unknown job kind arrives as an empty tuple, and is stored as None.
-            self._origins.append(Origin(kept, kind if isinstance(kind, str) else None))
+            self._origins.append(Origin(truncated, kind if isinstance(kind, str) else None))
             self.latest = submitter, kind
-            first += sum(1 for _ in same)
+            first += sum(1 for _ in run)
 
     def users(self, first: int, end: int) -> Iterator[tuple[int, int, int]]:
         """Yield (first, end, user id) for each part of the messages [first, end) with one submitter and task."""
@@ -117,30 +117,32 @@ class Submitters:
         if not firsts or offset < firsts[0]:
             stop = firsts[0] if firsts else None
             firsts, origins = self._runs_on_disk(offset)
-            stored = self._cells_on_disk()
-            if (cell := bisect_right(stored, offset)) < len(stored):
-                stop = stored[cell]
-        place = bisect_right(firsts, offset)
-        return origins[place - 1] if place else NOWHERE, firsts[place] if place < len(firsts) else stop
+            row_starts = self._cells_on_disk()
+            if (row_index := bisect_right(row_starts, offset)) < len(row_starts):
+                stop = row_starts[row_index]
+
+        index = bisect_right(firsts, offset)
+        return origins[index - 1] if index else NOWHERE, firsts[index] if index < len(firsts) else stop
 
     def start_of_run(self, offset: int) -> int:
         """Return an offset from which the submitter and job kind stay the same up to the message at `offset`."""
         firsts = self._firsts if self._firsts and offset >= self._firsts[0] else self._runs_on_disk(offset)[0]
-        place = bisect_right(firsts, offset)
-        return firsts[place - 1] if place else 0
+        index = bisect_right(firsts, offset)
+        return firsts[index - 1] if index else 0
 
     def _runs_on_disk(self, offset: int) -> tuple[list[int], list[Origin]]:
-        stored = self._cells_on_disk()
-        place = bisect_right(stored, offset)
-        if not place:
+        row_starts = self._cells_on_disk()
+        index = bisect_right(row_starts, offset)
+        if not index:
             return [], []
-        first = stored[place - 1]
+
+        first = row_starts[index - 1]
         if self._read[0] != first:
             raw = self._store.disk.row("cells", self._key(first))
             assert raw is not None, (self._prefix, first)
-            steps, numbers, packed = msgpack.unpackb(raw)
-            origins = [_unpacked(each) for each in packed]
-            self._read = first, list(accumulate(steps, initial=first)), [origins[number] for number in numbers]
+            deltas, numbers, packed = msgpack.unpackb(raw)
+            origins = [_unpacked(item) for item in packed]
+            self._read = first, list(accumulate(deltas, initial=first)), [origins[number] for number in numbers]
         return self._read[1:]
 
     def _cells_on_disk(self) -> list[int]:
@@ -158,43 +160,47 @@ class Submitters:
 
         With `is_forgotten`, which judges a range of offsets, also delete a few of the later records.
         """
-        stored = self._cells_on_disk()
+        row_starts = self._cells_on_disk()
         write = self._store.write
-        if is_forgotten is not None and len(stored) > 2:
+        if is_forgotten is not None and len(row_starts) > 2:
             self._sweep(is_forgotten, SWEPT_ROWS * (1 + len(self._firsts) // RUNS_MAX))
-        for at in range(0, len(self._firsts), RUNS_MAX):
-            firsts = self._firsts[at : at + RUNS_MAX]
-            origins = self._origins[at : at + RUNS_MAX]
+
+        for index in range(0, len(self._firsts), RUNS_MAX):
+            firsts = self._firsts[index : index + RUNS_MAX]
+            origins = self._origins[index : index + RUNS_MAX]
             numbers = {origin: number for number, origin in enumerate(dict.fromkeys(origins))}
-            steps = [second - first for first, second in pairwise(firsts)]
-            packed = steps, [numbers[origin] for origin in origins], [_packed(origin) for origin in numbers]
+            deltas = [second - first for first, second in pairwise(firsts)]
+            packed = deltas, [numbers[origin] for origin in origins], [_packed(origin) for origin in numbers]
             write("cells", self._key(firsts[0]), msgpack.packb(packed))
-            stored.append(firsts[0])
+            row_starts.append(firsts[0])
         self._firsts = []
         self._origins = []
-        if len(stored) > 1:
+
+        if len(row_starts) > 1:
             # Keep the row that covers the offset `first_known()`.
-            gone = max(0, bisect_right(stored, first_known()) - 1)
-            for first in stored[:gone]:
+            obsolete_count = max(0, bisect_right(row_starts, first_known()) - 1)
+            for first in row_starts[:obsolete_count]:
                 write("cells", self._key(first), None)
-            del stored[:gone]
+            del row_starts[:obsolete_count]
 
     def _sweep(self, is_forgotten: Callable[[int, int], bool], count: int) -> None:
         """Look at the next `count` rows on disk. `save` deletes the first row, and the last row has no end yet."""
-        stored = self._cells_on_disk()
+        row_starts = self._cells_on_disk()
         write = self._store.write
-        at = max(1, bisect_right(stored, self._swept))
-        follows_gap = at < len(stored) and self._runs_on_disk(stored[at - 1])[1] == [NOWHERE]
-        for _ in range(min(count, len(stored) - 1 - at)):
-            is_gap = is_forgotten(stored[at], stored[at + 1])
+        index = max(1, bisect_right(row_starts, self._swept))
+        follows_gap = index < len(row_starts) and self._runs_on_disk(row_starts[index - 1])[1] == [NOWHERE]
+
+        for _ in range(min(count, len(row_starts) - 1 - index)):
+            is_gap = is_forgotten(row_starts[index], row_starts[index + 1])
             if is_gap and follows_gap:
-                write("cells", self._key(stored.pop(at)), None)
+                write("cells", self._key(row_starts.pop(index)), None)
                 continue
             if is_gap:
-                write("cells", self._key(stored[at]), GAP)
-            at = at + 1
+                write("cells", self._key(row_starts[index]), GAP)
+            index = index + 1
             follows_gap = is_gap
-        self._swept = stored[at - 1] if at < len(stored) - 1 else 0
+
+        self._swept = row_starts[index - 1] if index < len(row_starts) - 1 else 0
         self._read = (-1, [], [])
 
     def clear(self) -> None:

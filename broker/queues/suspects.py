@@ -23,25 +23,25 @@ class Suspects:
 
     def __init__(self, packed: Sequence[tuple[bytes, bytes]] = ()) -> None:
         # The first set holds the messages involved in at least one crash, the second in at least two, and so on.
-        self._sets = [RangeSet.unpack(each) for each in packed]
+        self._sets = [RangeSet.unpack(ranges) for ranges in packed]
 
     def pack(self) -> list[tuple[bytes, bytes]]:
         """Return the sets of suspected messages in the form that a checkpoint stores."""
-        return [each.pack() for each in self._sets]
+        return [suspects.pack() for suspects in self._sets]
 
     def __bool__(self) -> bool:
         return bool(self._sets)
 
     def add(self, first: int, end: int) -> None:
         """Record that the messages [first, end) were leased to yet another consumer that crashed."""
-        found = [(first, end)]
+        to_add = [(first, end)]
         for suspects in self._sets:
-            known = list(suspects.within(first, end))
-            for start, stop in found:
+            already_in_set = list(suspects.within(first, end))
+            for start, stop in to_add:
                 suspects.include(start, stop)
-            found = known
-        if found and len(self._sets) < DEATHS_MAX:
-            self._sets.append(RangeSet(found))
+            to_add = already_in_set
+        if to_add and len(self._sets) < DEATHS_MAX:
+            self._sets.append(RangeSet(to_add))
 
     def forget(self, first: int, end: int) -> None:
         """Forget the messages [first, end), because they have finished."""

@@ -15,13 +15,13 @@ LOOKED_MAX = 64  # The most timers that `next_ms` searches for the exact next du
 
 def ascending(heap: list[T]) -> Iterator[T]:
     """Yield the values of a heap in order without modifying it. The heap must not change during the iteration."""
-    ahead = [(heap[0], 0)] if heap else []
-    while ahead:
-        found, at = heappop(ahead)
-        yield found
-        for below in (2 * at + 1, 2 * at + 2):
-            if below < len(heap):
-                heappush(ahead, (heap[below], below))
+    frontier = [(heap[0], 0)] if heap else []
+    while frontier:
+        value, index = heappop(frontier)
+        yield value
+        for child in (2 * index + 1, 2 * index + 2):
+            if child < len(heap):
+                heappush(frontier, (heap[child], child))
 
 
 class TimerQueue:
@@ -52,6 +52,7 @@ class TimerQueue:
         if bucket <= self._near_bucket:
             heappush(self._near, (due_ms, offset))
             return
+
         packed = self._far.get(bucket)
         if packed is None:
             packed = self._far[bucket] = array("q")
@@ -61,13 +62,14 @@ class TimerQueue:
                 heappush(self._far_buckets, bucket)
         elif due_ms < self._earliest[bucket]:
             self._earliest[bucket] = due_ms
+
         packed.append(due_ms)
         packed.append(offset)
 
     def first(self, now_ms: int) -> tuple[int, int] | None:
         """Return the earliest (due_ms, offset) pair without removing it, or None if none is due at `now_ms`."""
-        present = now_ms >> BUCKET_BITS
-        while (bucket := self._next_bucket()) is not None and bucket <= present:
+        current_bucket = now_ms >> BUCKET_BITS
+        while (bucket := self._next_bucket()) is not None and bucket <= current_bucket:
             self._near_bucket = bucket
             packed = self._far.pop(bucket)
             del self._earliest[bucket]
@@ -94,32 +96,36 @@ class TimerQueue:
         near = self._near
         if near and near[0][0] > now_ms:
             return near[0][0]
+
         if near and self._near_bucket >= now_ms >> BUCKET_BITS:
             # Searching a large heap is slow, so return the start of the next one-second time bucket instead.
             if len(near) > LOOKED_MAX:
                 return ((now_ms >> BUCKET_BITS) + 1) << BUCKET_BITS
-            if ahead := [due_ms for due_ms, _ in near if due_ms > now_ms]:
-                return min(ahead)
+            if future_times := [due_ms for due_ms, _ in near if due_ms > now_ms]:
+                return min(future_times)
+
         bucket = self._next_bucket()
         return None if bucket is None else self._earliest[bucket]
 
-    def prune(self, holds: Callable[[int, int], bool]) -> None:
+    def prune(self, is_valid: Callable[[int, int], bool]) -> None:
         """Discard the stale timers in one future time bucket. A timer is stale if `holds(due_ms, offset)` is false.
 
         Each call moves on to the next bucket.
         """
         if not self._pruning:
             self._pruning = sorted(self._far, reverse=True)
+
         while self._pruning:
             bucket = self._pruning.pop()
             packed = self._far.get(bucket)
             if packed is None:
                 continue
-            kept = [pair for pair in zip(packed[::2], packed[1::2], strict=True) if holds(*pair)]
-            self.count -= len(packed) // 2 - len(kept)
-            if kept:
-                self._far[bucket] = array("q", [number for pair in kept for number in pair])
-                self._earliest[bucket] = min(kept)[0]
+
+            valid_pairs = [pair for pair in zip(packed[::2], packed[1::2], strict=True) if is_valid(*pair)]
+            self.count -= len(packed) // 2 - len(valid_pairs)
+            if valid_pairs:
+                self._far[bucket] = array("q", [number for pair in valid_pairs for number in pair])
+                self._earliest[bucket] = min(valid_pairs)[0]
             else:
                 del self._far[bucket], self._earliest[bucket]
             return

@@ -59,13 +59,16 @@ class ClusterLog:
         if now_ms - self._looked_ms > (1 if self._primary == raft.node else 2) * raft.timing.election_ms:
             self._pause = (now_ms - self._looked_ms, now_ms)
         self._looked_ms = now_ms
+
         if raft.members != self._members and raft.member_history[-1][0] <= raft.log.commit:
             self._log_members()
+
         for node in raft.members.everyone:
             if node in connected:
                 self._missed_ms.pop(node, None)
             if node != raft.node and (node in connected) is not self._reached.get(node):
                 self._log_reached(node, node in connected, now_ms)
+
         # A node that is running for election no longer trusts the old primary, even if `raft.primary` still names it.
         primary = raft.primary if raft.role in (Role.REPLICA, Role.PRIMARY) else 0
         if (primary, raft.term) != (self._primary, self._term) and primary:
@@ -78,33 +81,39 @@ class ClusterLog:
 
     def _log_primary(self, primary: int, now_ms: int) -> None:
         gap = f", after {(now_ms - self._lost_ms) / 1000:.3g} s without a primary" if not self._primary else ""
-        me = " (this node)" if primary == self._raft.node else ""
+        self_suffix = " (this node)" if primary == self._raft.node else ""
         self._primary = primary
         self._term = self._raft.term
-        logger.info("node %d%s is primary of term %d%s", primary, me, self._term, gap)
+        logger.info("node %d%s is primary of term %d%s", primary, self_suffix, self._term, gap)
 
     def _log_lost(self, now_ms: int) -> None:
-        lost = self._primary
+        old_primary = self._primary
         self._primary = 0
         self._lost_ms = now_ms
         self._warn_ms = now_ms + ELECTIONS * self._raft.timing.election_ms
+
         pause_ms, end_ms = self._pause
-        why = (
+        reason = (
             f"; this node did nothing for {pause_ms / 1000:.3g} s: it or its machine was paused, or its disk is slow"
             if now_ms - end_ms <= self._raft.timing.election_ms
             else ""
         )
-        logger.info("node %d is no longer primary: an election starts, and clients wait until it finishes%s", lost, why)
+        logger.info(
+            "node %d is no longer primary: an election starts, and clients wait until it finishes%s",
+            old_primary,
+            reason,
+        )
 
     def _warn_no_primary(self, now_ms: int, connected: Collection[int], awaited: Collection[int]) -> None:
         self._warn_ms = now_ms + LOG_INTERVAL_MS
         raft = self._raft
-        for_s = (now_ms - self._lost_ms) // 1000
+        waited_s = (now_ms - self._lost_ms) // 1000
+
         if awaited:
             logger.warning(
                 "the new cluster has waited %d s for node %s, and serves no client until then: start all nodes, and "
                 "give all of them the same list of [[cluster.peer]]",
-                for_s, _list(awaited),
+                waited_s, _list(awaited),
             )  # fmt: skip
         elif raft.node not in raft.members.everyone:
             self._log_not_added()
@@ -112,37 +121,39 @@ class ClusterLog:
             missing = [node for node in raft.members.voters if node != raft.node and node not in connected]
             voters = _list(raft.members.voters)
             refusals = "; ".join(f"node {node}: {self._refusals[node]}" for node in missing if node in self._refusals)
-            why = (
-                f"this node cannot reach {_list(missing)} of the voters {voters}: "
-                + (refusals or "start them, or repair the network")
-                if missing
-                else f"all voters {voters} are connected: see their logs"
-            )
-            logger.warning("no primary for %d s, so no client is served; %s", for_s, why)
+            if missing:
+                reason = f"this node cannot reach {_list(missing)} of the voters {voters}: " + (
+                    refusals or "start them, or repair the network"
+                )
+            else:
+                reason = f"all voters {voters} are connected: see their logs"
+            logger.warning("no primary for %d s, so no client is served; %s", waited_s, reason)
 
-    def _log_reached(self, node: int, reached: bool, now_ms: int) -> None:
+    def _log_reached(self, node: int, is_reachable: bool, now_ms: int) -> None:
         # Allow a grace period. A node that has just started or joined is still connecting. And if this process was
         # frozen, the other nodes have closed their connections but will reconnect in a moment.
         grace_ms = self._raft.timing.election_ms * (1 if node in self._reached else ELECTIONS)
-        if not reached and now_ms < self._missed_ms.setdefault(node, now_ms) + grace_ms:
+        if not is_reachable and now_ms < self._missed_ms.setdefault(node, now_ms) + grace_ms:
             return
-        self._reached[node] = reached
-        if reached:
+
+        self._reached[node] = is_reachable
+        if is_reachable:
             logger.info("node %d is connected", node)
         else:
-            where = f" at {self._addresses[node].listen}" if node in self._addresses else ""
-            why = self._refusals.get(node, "see whether it runs, and whether this address and the network are right")
-            logger.warning("node %d is unreachable%s: %s", node, where, why)
+            location = f" at {self._addresses[node].listen}" if node in self._addresses else ""
+            reason = self._refusals.get(node, "see whether it runs, and whether this address and the network are right")
+            logger.warning("node %d is unreachable%s: %s", node, location, reason)
 
     def _log_members(self) -> None:
         raft = self._raft
-        before = self._members
+        old_members = self._members
         self._members = members = raft.members
-        self._reached = {node: it for node, it in self._reached.items() if node in members.everyone}
+        self._reached = {node: is_reachable for node, is_reachable in self._reached.items() if node in members.everyone}
         learners = f", learners {_list(members.learners)}" if members.learners else ""
         logger.info("the members are now: voters %s%s", _list(members.voters), learners)
+
         # A joining node also receives the lists of members from before it was added.
-        if raft.node in before.everyone and raft.node not in members.everyone and not self._joins:
+        if raft.node in old_members.everyone and raft.node not in members.everyone and not self._joins:
             logger.warning("node %d was removed from the cluster: stop it, and never use its id again", raft.node)
         self._joins = self._joins and raft.node not in members.everyone
 

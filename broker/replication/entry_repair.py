@@ -78,12 +78,13 @@ class EntryRepair:
         raw = self.log.sound_entry(request.index) if request.index <= self.raft.log.commit else None
         if raw is None:
             return
-        head = (self.raft.term, self.raft.node, request.index)
+
+        header = (self.raft.term, self.raft.node, request.index)
         log = self.raft.log
         if thinned_at(decode(request.index, raw)):
-            self._copies.append((request.sender, ThinnedCopy(*head, log.commit, log.term_at(log.commit) or 0, raw)))
+            self._copies.append((request.sender, ThinnedCopy(*header, log.commit, log.term_at(log.commit) or 0, raw)))
         else:
-            self._copies.append((request.sender, EntryCopy(*head, raw)))
+            self._copies.append((request.sender, EntryCopy(*header, raw)))
 
     def _repair(self, copy: EntryCopy | ThinnedCopy) -> None:
         if not is_sound(copy.index, copy.raw):
@@ -91,11 +92,13 @@ class EntryRepair:
             return
         if copy.index not in self.log.damaged():
             return  # The entry was deleted after the request, and must not be brought back.
+
         # There may be no primary to announce the commit, because this node has the longest log and cannot campaign.
         if isinstance(copy, ThinnedCopy) and self.raft.log.term_at(copy.commit) == copy.commit_term:
             self.raft.log.commit = max(self.raft.log.commit, copy.commit)
         if not self._admits(copy.index, thinned_at(decode(copy.index, copy.raw))):
             return
+
         self.log.replace_entry(copy.index, copy.raw)
         logger.warning("log entry %d was damaged, and is repaired with the copy of node %d", copy.index, copy.sender)
         self._due_ms = self._asked = 0
@@ -107,15 +110,16 @@ class EntryRepair:
         self._copies = []
         if not self._wanted or now_ms < self._due_ms:
             return messages
+
         self._due_ms = now_ms + AGAIN_MS
         self._update_wanted()
         others = [node for node in self.raft.members.everyone if node != self.raft.node]
         if others:
-            to = self._asked = others[self._tries % len(others)]
+            target = self._asked = others[self._tries % len(others)]
             self._tries += 1
             term = self.raft.term
             node = self.raft.node
-            messages += [(to, RequestEntry(term, node, index)) for index in self._wanted[:REQUESTS_MAX]]
+            messages += [(target, RequestEntry(term, node, index)) for index in self._wanted[:REQUESTS_MAX]]
         return messages
 
     def wait_ms(self, now_ms: int) -> int:

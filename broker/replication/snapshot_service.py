@@ -93,6 +93,7 @@ class SnapshotService:
             return
         if self._export is not None and not self._export.is_open:
             self._end_export()
+
         for node in nodes:
             if node in self._senders or node in self._finished:
                 continue
@@ -118,6 +119,7 @@ class SnapshotService:
         receiver = self._receiver
         if receiver.arrived is None:
             return None
+
         index, term = receiver.arrived
         assert self._import is not None
         try:
@@ -126,9 +128,11 @@ class SnapshotService:
             receiver.reject(now_ms)
             logger.warning("discarded a snapshot, and will ask for another one: %s", error)
             return None
+
         if not self.raft.snapshot_installed(index, term, members):
             receiver.discard()
             return None
+
         self.store.install_snapshot(self._import)
         receiver.release()
         logger.info("installed a snapshot up to entry %d in place of the data of this node", index)
@@ -139,6 +143,7 @@ class SnapshotService:
         assert self._receiver.arrived is None, "a snapshot is acknowledged when it is installed, not before"
         peer_messages: list[tuple[int, SnapshotMessage]] = list(self._acks.items())
         self._acks = {}
+
         self._check_export(now_ms)
         export = self._export
         raft = self.raft
@@ -157,16 +162,16 @@ class SnapshotService:
         """Return the highest index up to which the log may be deleted. Nodes need the entries after their snapshots."""
         peers = self.raft.peers
         commit = self.raft.log.commit
-        for node, kept in list(self._kept.items()):
+        for node, entries in list(self._kept.items()):
             match = peers[node].match if node in peers else 0
             if node in self._senders:
-                kept.progress_ms = now_ms
-            elif match > kept.index:
-                kept.index = match
-                kept.progress_ms = now_ms
-            if match >= commit or now_ms >= kept.progress_ms + CATCH_UP_MS or not self.raft.is_primary:
+                entries.progress_ms = now_ms
+            elif match > entries.index:
+                entries.index = match
+                entries.progress_ms = now_ms
+            if match >= commit or now_ms >= entries.progress_ms + CATCH_UP_MS or not self.raft.is_primary:
                 del self._kept[node]
-        return min([kept.index for kept in self._kept.values()], default=FOREVER_MS)
+        return min([entries.index for entries in self._kept.values()], default=FOREVER_MS)
 
     # -- sending ------------------------------------------------------------------------------------------------------
 
@@ -185,11 +190,13 @@ class SnapshotService:
         """Close the snapshot being sent once no node needs it, because the data file grows while a snapshot is open."""
         if self._export is None:
             return
+
         index = self._export.index
         if not self._export.is_open or not self.raft.is_primary:
             logger.info("stopped sending the snapshot up to entry %d; nodes that need one will get a newer one", index)
             self._end_export()
             return
+
         for node in [node for node, sender in self._senders.items() if sender.is_stuck(now_ms)]:
             self._finish(node)
             logger.info("node %d does not answer: stopped sending it the snapshot up to entry %d", node, index)
@@ -214,12 +221,12 @@ class SnapshotService:
 
     def _handle_chunk(self, chunk: SnapshotChunk, now_ms: int) -> None:
         try:
-            wanted = self._receiver.handle(chunk, self.raft.log.commit, now_ms)
+            next_piece = self._receiver.handle(chunk, self.raft.log.commit, now_ms)
         except (BadSnapshot, NoRoom) as error:
             logger.warning(
                 "discarded a snapshot of node %d, so this node stays behind until the next one: %s", chunk.sender, error
             )
             return
-        if wanted is not None:
-            ack = SnapshotChunkAck(chunk.term, self.raft.node, chunk.index, chunk.index_term, wanted)
+        if next_piece is not None:
+            ack = SnapshotChunkAck(chunk.term, self.raft.node, chunk.index, chunk.index_term, next_piece)
             self._acks[chunk.sender] = ack

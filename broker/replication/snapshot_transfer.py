@@ -2,7 +2,7 @@
 
 A snapshot is a sequence of pieces, numbered from 0 (storage/snapshot_export.py describes them). The receiver accepts
 pieces only in order, and answers each with the number of the piece that it needs next. The sender keeps at most
-WINDOW_BYTES unacknowledged. If there is no progress for AGAIN_MS, it resends from the first missing piece (go-back-N).
+WINDOW_BYTES unacknowledged. If there is no progress for RESEND_MS, it resends from the first missing piece (go-back-N).
 Both sides may lose messages or restart at any time.
 
 A receiver must never combine pieces of two different snapshots. So a snapshot is identified by its sender, term and
@@ -93,18 +93,18 @@ class SnapshotSender:
     def is_stuck(self, now_ms: int) -> bool:
         return now_ms >= self._progress_ms + GIVE_UP_MS
 
-    def acknowledge(self, wanted: int, now_ms: int) -> None:
-        """Handle an acknowledgement, which says that the receiver needs piece `wanted` next."""
-        self._lower = wanted if wanted < self._acked else None
-        if wanted > self._acked:
-            self._acked = wanted
-            self._next = max(self._next, wanted)
+    def acknowledge(self, next_piece: int, now_ms: int) -> None:
+        """Handle an acknowledgement, which says that the receiver needs piece `next_piece` next."""
+        self._lower = next_piece if next_piece < self._acked else None
+        if next_piece > self._acked:
+            self._acked = next_piece
+            self._next = max(self._next, next_piece)
             self._progress_ms = self._sent_ms = now_ms
-            while self._unacked and self._unacked[0][0] < wanted:
+            while self._unacked and self._unacked[0][0] < next_piece:
                 self._unacked_bytes -= self._unacked.popleft()[1]
         # A request for piece 0 means that the receiver has restarted. A request for any other acknowledged piece may
         # just be a delayed message.
-        elif wanted == 0 < self._acked:
+        elif next_piece == 0 < self._acked:
             self._acked = 0
             self._rewind()
 
@@ -133,19 +133,21 @@ class SnapshotSender:
             # that piece.
             self._acked = self._acked if self._lower is None else self._lower
             self._rewind()
+
         pieces: list[SnapshotPiece] = []
         while bytes_max > 0 and self._may_send:
             # The receiver may ask for a piece that has not been read from disk yet, if it got the preceding pieces in
             # an earlier transfer of the same snapshot. The preceding pieces are then read but not sent.
             number = min(self._next, self._source.known)
-            payload, last = self._source.piece(number)
+            payload, is_last = self._source.piece(number)
             bytes_max -= max(len(payload), 1)
-            if last:
+            if is_last:
                 self._count = number + 1
             if number < self._next:
                 self._progress_ms = now_ms
                 continue
-            pieces.append(SnapshotPiece(number, last, payload))
+
+            pieces.append(SnapshotPiece(number, is_last, payload))
             self._unacked.append((number, len(payload)))
             self._unacked_bytes += len(payload)
             self._next += 1
@@ -154,8 +156,8 @@ class SnapshotSender:
 
     @property
     def _may_send(self) -> bool:
-        more = self._acked != NO_PIECE and (self._count is None or self._next < self._count)
-        return more and self._unacked_bytes < WINDOW_BYTES
+        has_more = self._acked != NO_PIECE and (self._count is None or self._next < self._count)
+        return has_more and self._unacked_bytes < WINDOW_BYTES
 
     def next_ms(self, now_ms: int) -> int:
         """Return the time at which `due` or `is_stuck` must next be called."""
@@ -205,6 +207,7 @@ class SnapshotReceiver:
         self.discard_outdated(commit)
         if chunk.index <= commit:
             return NO_PIECE
+
         stream = (chunk.sender, chunk.term, chunk.index, chunk.index_term)
         if not chunk.is_sound or (stream == self._rejected and now_ms < self._rejected_ms + REJECT_MS):
             return None
@@ -215,6 +218,7 @@ class SnapshotReceiver:
                 return None
             if chunk.number:
                 return 0
+
         if (self.arrived is None and chunk.number == self._next) or stream != self._stream:
             try:
                 self._accept(chunk, stream, now_ms)
@@ -252,8 +256,8 @@ class SnapshotReceiver:
         self.discard()
 
     def _is_replaced_by(self, chunk: SnapshotChunk, now_ms: int) -> bool:
-        newer = (chunk.term, chunk.index) > self._age
-        return self.sink is None or newer or now_ms >= self._progress_ms + STALE_MS
+        is_newer = (chunk.term, chunk.index) > self._age
+        return self.sink is None or is_newer or now_ms >= self._progress_ms + STALE_MS
 
     def _accept(self, chunk: SnapshotChunk, stream: tuple[int, int, int, int], now_ms: int) -> None:
         self._progress_ms = now_ms
@@ -271,10 +275,13 @@ class SnapshotReceiver:
 
     def _begin(self, chunk: SnapshotChunk, stream: tuple[int, int, int, int]) -> None:
         self.discard()
-        found, size = _unpack(chunk.payload)
-        if found not in self._formats:
-            known = ", ".join(map(str, self._formats))
-            raise BadSnapshot(f"it has disk format {found}, and this node reads {known}: install a newer version on it")
+        disk_format, size = _unpack(chunk.payload)
+        if disk_format not in self._formats:
+            supported = ", ".join(map(str, self._formats))
+            raise BadSnapshot(
+                f"it has disk format {disk_format}, and this node reads {supported}: install a newer version on it"
+            )
+
         self.sink = self._open_sink(size)
         self._stream = stream
         self._head = chunk.checksum

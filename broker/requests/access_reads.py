@@ -67,7 +67,8 @@ def list_keys(state: State, args: Args, now_ms: int, payload: PayloadReader, cal
     access = table_of(state)
     state.work += len(access.keys)
     owner = user_of(state, args["user"]).id if "user" in args else None
-    shown = access.keys.keys() if caller is None or caller.is_admin else may_see_keys(access, caller)
+    visible_keys = access.keys.keys() if caller is None or caller.is_admin else may_see_keys(access, caller)
+
     items: list[dict[str, Any]] = [
         {
             "user": access.users[key.user].name, "kind": key.kind, "name": key.name, "scope": _scope(key.scope),
@@ -75,8 +76,9 @@ def list_keys(state: State, args: Args, now_ms: int, payload: PayloadReader, cal
             "public": None if key.kind == PASSWORD else public, "issuer": _name_of(access, key.issuer),
         }
         for public, key in access.keys.items()
-        if public in shown and owner in (None, key.user)
+        if public in visible_keys and owner in (None, key.user)
     ]  # fmt: skip
+
     items.sort(key=lambda item: (item["user"], item["created_ms"], item["kind"], item["name"]))
     return ReadResult({"items": items})
 
@@ -88,12 +90,15 @@ def audit(state: State, args: Args, now_ms: int, payload: PayloadReader, caller:
     user = args.get("user")
     ops = args.get("ops")
     key = args.get("key")
+
     for op in ops or ():
         if op not in OPERATIONS and op not in OTHER_OPS:
             raise InvalidArgument(f"there is no operation {shown(op)}", "`penstock audit list` shows them")
+
     first = log.first
     if "since_ms" in args:
         first = log.first_since(args["since_ms"] - state.clock.offset_ms)
+
     lines: list[str] = []
     for line in islice(log.lines(max(first, args["first"])), args["limit"]):
         if (user, ops, key) != (None, None, None):

@@ -50,6 +50,7 @@ class Calendar:
         """Return the last due time up to `now_ms`, using binary search. `due_ms` is a known earlier due time."""
         if timing.cron is None:
             return now_ms - (now_ms - timing.first_ms) % timing.every_ms
+
         latest_ms = due_ms
         low_s = due_ms // 1000
         high_s = now_ms // 1000
@@ -74,12 +75,12 @@ class Calendar:
 
 
 def _times(cron: str, zone: str, after_ms: int) -> Iterator[int]:
-    begin = datetime.fromtimestamp(after_ms // 1000, _zone(zone))
-    line = ALIASES.get(cron, cron)
+    start = datetime.fromtimestamp(after_ms // 1000, _zone(zone))
+    expression = ALIASES.get(cron, cron)
     try:
-        times = CronSim(line, begin)
+        times = CronSim(expression, start)
     except CronSimError as error:
-        raise _refusal(cron, line, str(error)) from error
+        raise _refusal(cron, expression, str(error)) from error
     for time in times:
         yield int(time.timestamp()) * 1000
 
@@ -93,16 +94,17 @@ def _zone(zone: str) -> ZoneInfo:
         ) from error
 
 
-def _refusal(cron: str, line: str, why: str) -> InvalidArgument:
+def _refusal(cron: str, expression: str, reason: str) -> InvalidArgument:
     """Build the error for an invalid cron expression, naming the bad field and its allowed values."""
-    fields = line.split()
+    fields = expression.split()
     if len(fields) not in (5, 6):
         return InvalidArgument(f"cron is {shown(cron)}, which has {len(fields)} fields instead of five", HOW)
-    field = why.removeprefix("Bad ")
-    at = list(FIELDS).index(field) - 6 + len(fields)
-    if field == "day-of-month" and _is_valid([*fields[: at + 1], "*", fields[at + 2]]):
+
+    field = reason.removeprefix("Bad ")
+    index = list(FIELDS).index(field) - 6 + len(fields)
+    if field == "day-of-month" and _is_valid([*fields[: index + 1], "*", fields[index + 2]]):
         return _never(cron)
-    return InvalidArgument(f"cron is {shown(cron)}: its {field} is {shown(fields[at])}", f"{FIELDS[field]}; {HOW}")
+    return InvalidArgument(f"cron is {shown(cron)}: its {field} is {shown(fields[index])}", f"{FIELDS[field]}; {HOW}")
 
 
 def _is_valid(fields: list[str]) -> bool:

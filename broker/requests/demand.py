@@ -31,14 +31,16 @@ def _kinds(state: State, queue: Queue, now_ms: int) -> Iterator[dict[str, Any]]:
     spans = [(first, end) for lease in state.leases_of(queue) for first, end, _, _ in lease.spans]
     state.work += len(state.leases) + len(spans) + len(group.kinds.names)
     leased = group.kinds.count(spans)
-    held = group.pending.held_by_kind(now_ms)
+    blocked = group.pending.held_by_kind(now_ms)
+
     for number, count in sorted(group.unfinished_by_kind(queue.next).items()):
         name = group.kinds.names[number]
-        busy = leased.get(number, 0)
-        ready = 0 if queue.paused else count - busy - held[number]
-        if ready or busy:
+        leased_count = leased.get(number, 0)
+        ready = 0 if queue.paused else count - leased_count - blocked[number]
+        if ready or leased_count:
             kind = JobKind(None) if isinstance(name, tuple) else kind_of(name)
             yield {
                 "queue": queue.name, "task": kind.task, **kind.needs._asdict(), "time_ms": kind.time_ms,
-                "ready": ready, "leased": busy, "mean_ms": figures.mean_ms(name), "settled": figures.settled[name],
+                "ready": ready, "leased": leased_count, "mean_ms": figures.mean_ms(name),
+                "settled": figures.settled[name],
             }  # fmt: skip

@@ -18,39 +18,43 @@ DRAINS_MAX: Final = 5_000  # Every checkpoint has all drains.
 def find_drains(state: State, op: str, args: Args) -> list[Drain]:
     """Return the drains that a request adds or removes. Raises NotFound or InvalidArgument."""
     check_protocol(state, "drains pools", DRAIN_PROTOCOL)
-    word = args["pool"]
+    target = args["pool"]
     pools = state.pools
     state.work += (len(pools.periods.values) + len(pools.drains)) >> 2
+
     if op == "pool_resume":
-        found = _select(word, sorted(pools.drains))
+        drains = _select(target, sorted(pools.drains))
         hint = "give the host or the name with which it was drained; `penstock pool list` shows the drained pools"
-        missing = NotFound(f"nothing is drained under the name {shown(word)}", hint)
+        not_found = NotFound(f"nothing is drained under the name {shown(target)}", hint)
     else:
         # A host that is switched off can be drained too. Its last pool then says which queues it serves.
         periods = [*pools.periods.values.values()]
-        latest = {it.host: it for it in periods}
-        running = [it for it in periods if not it.how]
-        for known in running, latest.values():
-            found = _select(word, [Drain(queue, it.host, it.name) for it in known for queue in it.queues])
-            if found:
+        latest = {period.host: period for period in periods}
+        running = [period for period in periods if not period.how]
+        for candidates in running, latest.values():
+            drains = _select(
+                target, [Drain(queue, period.host, period.name) for period in candidates for queue in period.queues]
+            )
+            if drains:
                 break
-        found = [it._replace(name="") if is_same_host(word, it.host) else it for it in found]
-        missing = NotFound(f"there is no host or pool {shown(word)}", "`penstock pool list` shows hosts and names")
-    if not found:
-        raise missing
-    return sorted({*found})
+        drains = [drain._replace(name="") if is_same_host(target, drain.host) else drain for drain in drains]
+        not_found = NotFound(f"there is no host or pool {shown(target)}", "`penstock pool list` shows hosts and names")
+
+    if not drains:
+        raise not_found
+    return sorted({*drains})
 
 
-def _select(word: str, drains: list[Drain]) -> list[Drain]:
-    """Return the drains of the host `word`, or else those of the pool with that name."""
-    found = (
-        [it for it in drains if it.host == word]
-        or [it for it in drains if is_same_host(word, it.host)]
-        or [it for it in drains if it.name == word]
+def _select(target: str, drains: list[Drain]) -> list[Drain]:
+    """Return the drains of the host `target`, or else those of the pool with that name."""
+    matches = (
+        [drain for drain in drains if drain.host == target]
+        or [drain for drain in drains if is_same_host(target, drain.host)]
+        or [drain for drain in drains if drain.name == target]
     )
-    if len({it.host for it in found}) > 1:
-        raise InvalidArgument(f"{shown(word)} fits pools on several hosts", "give the whole name of one host")
-    return found
+    if len({drain.host for drain in matches}) > 1:
+        raise InvalidArgument(f"{shown(target)} fits pools on several hosts", "give the whole name of one host")
+    return matches
 
 
 def propose_drain(op: str, args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:

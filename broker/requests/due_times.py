@@ -13,19 +13,20 @@ from ..state.state import State
 def list_due_bodies(state: State, entry: Entry) -> list[tuple[range, int]]:
     """Return the positions of the entry's bodies that have parents and are not due yet, with their wall-clock times."""
     command = entry.command
-    at = 0
+    position = 0
     if isinstance(command, cmd.Transact):
         batches = [cmd.AppendMessages(*fields) for fields in command.sends]
-        at = len(command.puts) + sum(count for _, ranges, _ in command.completes for _, count in ranges)
+        position = len(command.puts) + sum(count for _, ranges, _ in command.completes for _, count in ranges)
     elif isinstance(command, cmd.Call | cmd.Replace | cmd.Rerun):
         batches = [cmd.AppendMessages(*command.append)]
     else:
         batches = [command] if isinstance(command, cmd.AppendMessages) else []
-    found = []
+
+    due_bodies = []
     for batch in batches:
-        if "after" in (asked := batch.properties or {}):
-            due_ms = asked.get("due_ms", state.clock.at(entry.stamp_ms + asked.get("delay_ms", 0)))
+        if "after" in (properties := batch.properties or {}):
+            due_ms = properties.get("due_ms", state.clock.at(entry.stamp_ms + properties.get("delay_ms", 0)))
             if due_ms > state.clock.at(state.stamp_ms):
-                found.append((range(at, at + batch.count), due_ms))
-        at += batch.count
-    return found
+                due_bodies.append((range(position, position + batch.count), due_ms))
+        position += batch.count
+    return due_bodies

@@ -28,10 +28,12 @@ def freeing(state: State, name: str, ids: Iterable[str]) -> cmd.Restore | None:
     queue = state.queues.get(name)
     if queue is None or queue.kind != QUEUE:
         return None
-    held = [(id, offset) for id in ids if (offset := holder_of(state, queue, id)) is not None]
-    ended = tuple([(id, offset, LONG_AGO_MS) for id, offset in held if queue.groups[""].has_ended(offset)])
-    if not ended:
+
+    holders = [(id, offset) for id in ids if (offset := holder_of(state, queue, id)) is not None]
+    freed = tuple([(id, offset, LONG_AGO_MS) for id, offset in holders if queue.groups[""].has_ended(offset)])
+    if not freed:
         return None
+
     check_protocol(state, "can free the ids of jobs that have ended")
-    here = queue.next
-    return cmd.Restore(name, here, here, (), (), (), (), ended, (), total=0, plain=True)
+    next_offset = queue.next
+    return cmd.Restore(name, next_offset, next_offset, (), (), (), (), freed, (), total=0, plain=True)

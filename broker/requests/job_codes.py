@@ -39,6 +39,7 @@ def job_codes(state: State, args: Args, now_ms: int, payload: PayloadReader, cal
     end = args["offset"] + args["count"]
     work_max = state.work + WORK_MAX
     codes: Counter[str] = Counter()
+
     for outcome in job_queue(state, args["queue"]).outcomes.between(args["offset"], end):
         if state.work >= work_max:
             end = outcome.first
@@ -61,7 +62,7 @@ def declared_codes(queue: Queue, outcomes: Iterable[tuple[str, int, int]]) -> di
 
     It groups the jobs by task and version of the code. Versions that `pool_code` does not know are left out.
     """
-    found: dict[tuple[str, str], list[list[int]]] = {}
+    ranges_by_code: dict[tuple[str, str], list[list[int]]] = {}
     # The jobs [start, stop) are known to have this task.
     task = ""
     start = 0
@@ -71,12 +72,12 @@ def declared_codes(queue: Queue, outcomes: Iterable[tuple[str, int, int]]) -> di
             version = code_of_owner(owner)[0] or ""
             while first < end and DECLARED_CODE + version in queue.task_options:
                 if not start <= first < stop:
-                    origin, until = queue.submitters.run_at(first)
+                    origin, run_end = queue.submitters.run_at(first)
                     task = origin.task or ""
                     start = first
-                    stop = until or max(end, queue.next)
-                found.setdefault((task, version), []).append([first, first := min(stop, end)])
-    return {"codes": [(*key, ranges) for key, ranges in found.items()]} if found else {}
+                    stop = run_end or max(end, queue.next)
+                ranges_by_code.setdefault((task, version), []).append([first, first := min(stop, end)])
+    return {"codes": [(*key, ranges) for key, ranges in ranges_by_code.items()]} if ranges_by_code else {}
 
 
 def code_of(outcome: Outcome | None, offset: int, message: tuple[Extent, int] | None, payloads: PayloadReader) -> str:
@@ -85,15 +86,17 @@ def code_of(outcome: Outcome | None, offset: int, message: tuple[Extent, int] | 
         return ""
     if outcome.status == JobStatus.DONE:
         return next((code for code, _ in _codes_of_results(outcome.part(offset, offset + 1), payloads)), "")
-    own, runs_bundles = code_of_owner(outcome.owner)
+
+    pool_version, runs_bundles = code_of_owner(outcome.owner)
     if not runs_bundles:
-        return own or ""
+        return pool_version or ""
     if message is None:
         return ""
+
     reference = reference_in(
         unpackb(next(_headers(payloads, message[0].entry_index, message[1], 1)), strict_map_key=False)
     )
-    return (reference and reference.version) or own or ""
+    return (reference and reference.version) or pool_version or ""
 
 
 def bundle_versions(payloads: PayloadReader, extent: Extent, start: int, stop: int) -> list[bytes]:
@@ -101,44 +104,46 @@ def bundle_versions(payloads: PayloadReader, extent: Extent, start: int, stop: i
 
     The item is b"" for a job that was submitted without a bundle of code. If no job has one, the list may be empty.
     """
-    found: list[bytes] = []
+    code_headers: list[bytes] = []
     messages = extent.entry_index, extent.start + start - extent.first, stop - start
     if extent.plain or not _may_have(_BUNDLE_KEY, payloads, *messages):
-        return found
-    for header, same in groupby(_headers(payloads, *messages)):
+        return code_headers
+
+    for header, run in groupby(_headers(payloads, *messages)):
         reference = reference_in(unpackb(header, strict_map_key=False)) if _BUNDLE_KEY in header else None
-        found += [_CODE_KEY + packb(reference.version) if reference and reference.version else b""] * len([*same])
-    return found
+        code_headers += [_CODE_KEY + packb(reference.version) if reference and reference.version else b""] * len([*run])
+    return code_headers
 
 
 def _codes_of_results(outcome: Outcome, payloads: PayloadReader) -> Iterator[tuple[str, int]]:
-    own, runs_bundles = code_of_owner(outcome.owner)
-    if own is None:
+    pool_version, runs_bundles = code_of_owner(outcome.owner)
+    if pool_version is None:
         return
     if not runs_bundles or outcome.start < 0:
-        yield own, outcome.count
+        yield pool_version, outcome.count
         return
+
     payloads.state.work += outcome.count // 4
     results = outcome.entry_index, outcome.start, outcome.count
     if not _may_have(_CODE_KEY, payloads, *results):
-        yield own, outcome.count
+        yield pool_version, outcome.count
         return
     for header in _headers(payloads, *results):
         code = unpackb(header, strict_map_key=False).get(CODE) if _CODE_KEY in header else None
-        yield (code if type(code) is str else own), 1
+        yield (code if type(code) is str else pool_version), 1
 
 
 def _may_have(key: bytes, payloads: PayloadReader, entry_index: int, start: int, count: int) -> bool:
     """Return whether a packed key occurs anywhere in the headers of some messages of a log entry."""
     raw = payloads(entry_index)
-    places = payloads.bounds(entry_index, raw).headers
-    return places is not None and raw.find(key, places[start], places[start + count]) >= 0
+    positions = payloads.bounds(entry_index, raw).headers
+    return positions is not None and raw.find(key, positions[start], positions[start + count]) >= 0
 
 
 def _headers(payloads: PayloadReader, entry_index: int, start: int, count: int) -> Iterator[bytes]:
     """Yield the packed headers of some messages of a log entry."""
     raw = payloads(entry_index)
-    places = payloads.bounds(entry_index, raw).headers
-    if places is None:
+    positions = payloads.bounds(entry_index, raw).headers
+    if positions is None:
         return iter([packb(None)] * count)
-    return (raw[begin:end] for begin, end in pairwise(places[start : start + count + 1]))
+    return (raw[begin:end] for begin, end in pairwise(positions[start : start + count + 1]))

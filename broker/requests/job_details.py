@@ -67,6 +67,7 @@ def describe_job(state: State, queue: Queue, offset: int, now_ms: int, payloads:
     info |= jobs.describe(offset)
     if info["status"] == JobStatus.UNKNOWN:
         return info | {"history": [], "runs": []}
+
     record = queue.job_records.at(offset)
     outcome = queue.outcomes.at(offset)
     info |= {"user": jobs.user(offset), **run_of(jobs, info, outcome, record)}
@@ -78,28 +79,35 @@ def describe_job(state: State, queue: Queue, offset: int, now_ms: int, payloads:
     if outcome is not None and outcome.status == JobStatus.DEAD and outcome.start >= 0:
         error = payloads.messages(outcome.entry_index, outcome.start, 1)[0][0]
         info["error"] = error if len(error) <= ERROR_KEPT_MAX else None
-    place = place_of(payloads, queue, offset, info.get("dead_offset"))
-    info["code"] = code_of(outcome, offset, place, payloads)
-    if pool_option(info["task"]) and (called := KeptOptions(payloads).called(offset, place, outcome)):
+
+    location = place_of(payloads, queue, offset, info.get("dead_offset"))
+    info["code"] = code_of(outcome, offset, location, payloads)
+    if pool_option(info["task"]) and (called := KeptOptions(payloads).called(offset, location, outcome)):
         info["called"] = called
     is_scheduled = SUBMITTER_PREFIX in info["submitter"]
-    if is_scheduled and (scheduled := ScheduledJobs(queue, payloads).find(offset, place, outcome)):
+    if is_scheduled and (scheduled := ScheduledJobs(queue, payloads).find(offset, location, outcome)):
         info["scheduled"] = scheduled.format_header()
-    if place is not None:
-        extent, at = place
-        info |= _message(next(stored_messages(payloads, extent.entry_index, at, 1, extent.properties)))
+
+    if location is not None:
+        extent, body_index = location
+        info |= _message(next(stored_messages(payloads, extent.entry_index, body_index, 1, extent.properties)))
         ids = (extent.properties or {}).get("ids", ())
-        info["own_id"] = ids[at - extent.start] if len(ids) == extent.count else None
-    elif outcome is not None and (kept := next(kept_messages(outcome.part(offset, offset + 1), payloads))) is not None:
-        info |= _message(kept)
+        info["own_id"] = ids[body_index - extent.start] if len(ids) == extent.count else None
+    elif (
+        outcome is not None
+        and (kept_message := next(kept_messages(outcome.part(offset, offset + 1), payloads))) is not None
+    ):
+        info |= _message(kept_message)
     else:
         body, is_whole = kept_arguments(outcome, offset, payloads)
         if body is not None and is_whole:
             info |= {"size": len(body), "body": body if len(body) <= BODY_MAX else None}
+
     if info["status"] in (JobStatus.DEAD, JobStatus.CANCELLED):
         with suppress(InvalidArgument, NotFound):  # A retry would be refused, and would say why.
             if find_retried(state, info["parents"]):
                 info["latest_parents"] = list_latest_parents(state, info["parents"])
+
     info["history"] = _history(info, record)
     # The times collected above are on the log's clock, and clients need wall-clock times.
     for times in (info, *info["history"]):
@@ -112,40 +120,46 @@ def dependents_of(state: State, queue: Queue, offset: int, caller: Caller | None
 
     For a dead job, return the batches that were cancelled because of it, and have not been retried.
     """
-    found = []
+    dependents = []
     if (outcome := queue.outcomes.at(offset)) is not None and outcome.status == JobStatus.DEAD:
-        stalled = _cancelled_by(state, f"{PARENT_FAILED}: {cause_of(queue.name, offset, outcome.status)}", outcome)
-        return [*islice((it for it in stalled if caller is None or may_read_texts(state, caller, *it)), DEPENDENTS_MAX)]
+        cancelled = _cancelled_by(state, f"{PARENT_FAILED}: {cause_of(queue.name, offset, outcome.status)}", outcome)
+        return [
+            *islice(
+                (batch for batch in cancelled if caller is None or may_read_texts(state, caller, *batch)),
+                DEPENDENTS_MAX,
+            )
+        ]
+
     children = (
         queue.dependents.waiting_for(offset) if queue.dependents and not queue.groups[""].has_ended(offset) else []
     )
     state.work += len(children)
     for queue_id, first in children:
-        other = state.queues.with_id(queue_id)
-        batch = None if other is None else other.waiting_batches.values.get((first,))
-        if other is None or batch is None or not other.groups[""].unfinished_between(first, batch.end):
+        child_queue = state.queues.with_id(queue_id)
+        batch = None if child_queue is None else child_queue.waiting_batches.values.get((first,))
+        if child_queue is None or batch is None or not child_queue.groups[""].unfinished_between(first, batch.end):
             continue
-        if caller is None or may_read_texts(state, caller, other.name, first, 1):
-            found.append((other.name, first, batch.end - first))
-            if len(found) == DEPENDENTS_MAX:
+        if caller is None or may_read_texts(state, caller, child_queue.name, first, 1):
+            dependents.append((child_queue.name, first, batch.end - first))
+            if len(dependents) == DEPENDENTS_MAX:
                 break
-    return found
+    return dependents
 
 
 def _cancelled_by(state: State, reason: str, parent: Outcome) -> Iterator[tuple[str, int, int]]:
     """Yield the jobs with this reason. Only the outcomes that closely follow the parent's death are searched."""
     queues = state.queues
     ids = (id for id in queues.ids() if id not in queues.idle or queues.idle[id].may_have_children)
-    with_cancelled = (
-        it for it in map(queues.with_id, ids) if it and it.outcomes.counts.totals.get(JobStatus.CANCELLED)
+    candidates = (
+        queue for queue in map(queues.with_id, ids) if queue and queue.outcomes.counts.totals.get(JobStatus.CANCELLED)
     )
-    for other in islice(with_cancelled, DEPENDENTS_MAX):
-        for _, step in islice(other.outcomes.after(parent.entry_index - 1), STEPS_MAX):
+    for child_queue in islice(candidates, DEPENDENTS_MAX):
+        for _, step in islice(child_queue.outcomes.after(parent.entry_index - 1), STEPS_MAX):
             state.work += len(step)
-            for it in step:
-                record = other.job_records.at(it.first) if it.reason == reason else None
-                if it.reason == reason and (record is None or record.again is None):
-                    yield other.name, it.first, it.count
+            for outcome in step:
+                record = child_queue.job_records.at(outcome.first) if outcome.reason == reason else None
+                if outcome.reason == reason and (record is None or record.again is None):
+                    yield child_queue.name, outcome.first, outcome.count
 
 
 def run_of(jobs: Jobs, info: dict[str, Any], outcome: Outcome | None, record: JobRecord | None) -> dict[str, Any]:
@@ -156,28 +170,29 @@ def run_of(jobs: Jobs, info: dict[str, Any], outcome: Outcome | None, record: Jo
     queue = jobs.queue
     offset = info["offset"]
     status = info["status"]
-    found: dict[str, Any] = {"task": queue.submitters.run_at(offset)[0].task}
+    details: dict[str, Any] = {"task": queue.submitters.run_at(offset)[0].task}
     if outcome is not None:
-        found |= {
+        details |= {
             "submitted_ms": outcome.submitted_ms, "leased_ms": outcome.leased_ms, "ended_ms": outcome.stamp_ms,
             "owner": outcome.owner,
         }  # fmt: skip
     elif status != JobStatus.EXPIRED:
-        found["submitted_ms"] = queue.extents.at(offset).stamp_ms
+        details["submitted_ms"] = queue.extents.at(offset).stamp_ms
         if (lease := jobs.lease_at(offset)) is not None:
-            found["owner"], found["leased_ms"] = holder_of(jobs.state, lease)
+            details["owner"], details["leased_ms"] = holder_of(jobs.state, lease)
         elif (due_ms := jobs.due_ms(offset)) is not None:
-            found["due_ms"] = due_ms
+            details["due_ms"] = due_ms
+
     if record is None:
-        return found
+        return details
     if record.progress is not None:
-        found |= {"progress": record.progress[0], "text": record.progress[1]}
+        details |= {"progress": record.progress[0], "text": record.progress[1]}
     if record.failures and status == JobStatus.FAILED:
-        last = record.failures[-1]
-        found |= {"reason": last.reason, "owner": last.owner, "leased_ms": last.leased_ms}
-    if record.start is not None and record.start[0] == info["attempt"] and found.get("leased_ms"):
-        found["started_ms"] = record.start[1]  # The recorded start counts only if it belongs to the current attempt.
-    return found
+        last_failure = record.failures[-1]
+        details |= {"reason": last_failure.reason, "owner": last_failure.owner, "leased_ms": last_failure.leased_ms}
+    if record.start is not None and record.start[0] == info["attempt"] and details.get("leased_ms"):
+        details["started_ms"] = record.start[1]  # The recorded start counts only if it belongs to the current attempt.
+    return details
 
 
 def to_wall_clock(state: State, times: dict[str, Any]) -> None:
@@ -190,15 +205,16 @@ def place_of(payloads: PayloadReader, queue: Queue, offset: int, dead_offset: in
 
     Returns None if both are gone. A finished message stays with the rest of its batch until the batch is thinned.
     """
-    place = _location(queue, offset)
-    if place is not None and (
-        not queue.groups[""].has_ended(offset) or payloads.has_body(place[0].entry_index, place[1])
+    location = _location(queue, offset)
+    if location is not None and (
+        not queue.groups[""].has_ended(offset) or payloads.has_body(location[0].entry_index, location[1])
     ):
-        return place
-    place = _location_of_letter(payloads.state, queue, offset, dead_offset)
-    if place is None or dead_offset is None or is_letter_there(payloads.state, queue, offset, dead_offset):
-        return place
-    return place if payloads.has_body(place[0].entry_index, place[1]) else None
+        return location
+
+    location = _location_of_letter(payloads.state, queue, offset, dead_offset)
+    if location is None or dead_offset is None or is_letter_there(payloads.state, queue, offset, dead_offset):
+        return location
+    return location if payloads.has_body(location[0].entry_index, location[1]) else None
 
 
 def _location(queue: Queue, offset: int) -> tuple[Extent, int] | None:
@@ -220,13 +236,16 @@ def is_letter_there(state: State, queue: Queue, offset: int, dead_offset: int) -
 def _location_of_letter(state: State, queue: Queue, offset: int, dead_offset: int | None) -> tuple[Extent, int] | None:
     """Return where in the log a job's dead letter is stored, as (extent, index of its body), or None if it is gone."""
     letters = state.queues.get(dead_letter_name(state, queue))
-    place = _location(letters, dead_offset) if letters is not None and dead_offset is not None else None
-    if place is None:
+    location = _location(letters, dead_offset) if letters is not None and dead_offset is not None else None
+    if location is None:
         return None
-    extent, at = place
+
+    extent, body_index = location
     headers = extent.extra_headers or {}
-    is_it = headers.get(ORIGIN_QUEUE) == queue.name and headers[ORIGIN_OFFSET] + at - extent.start == offset
-    return place if is_it else None
+    is_from_job = (
+        headers.get(ORIGIN_QUEUE) == queue.name and headers[ORIGIN_OFFSET] + body_index - extent.start == offset
+    )
+    return location if is_from_job else None
 
 
 def whole_message(state: State, queue: Queue, info: dict[str, Any], payloads: PayloadReader) -> bytes | None:
@@ -234,14 +253,15 @@ def whole_message(state: State, queue: Queue, info: dict[str, Any], payloads: Pa
     offset = info["offset"]
     message = None
     entry_index = 0
-    if (place := place_of(payloads, queue, offset, info.get("dead_offset"))) is not None:
-        entry_index = place[0].entry_index
-        message = next(stored_messages(payloads, entry_index, place[1], 1, None))
+    if (location := place_of(payloads, queue, offset, info.get("dead_offset"))) is not None:
+        entry_index = location[0].entry_index
+        message = next(stored_messages(payloads, entry_index, location[1], 1, None))
     elif (outcome := queue.outcomes.at(offset)) is not None:
         entry_index = outcome.entry_index if outcome.message is None else outcome.message[0]
         message = next(kept_messages(outcome.part(offset, offset + 1), payloads))
     if message is None:
         return None
+
     headers = unpackb(message.headers, strict_map_key=False)
     if headers:
         headers.pop(SCHEDULED, None)  # Clients make copies of jobs from this payload, and a copy is not scheduled.
@@ -275,22 +295,25 @@ def _history(info: dict[str, Any], record: JobRecord | None) -> list[dict[str, A
     history: list[dict[str, Any]] = []
 
     def add_attempt(attempt: int, owner: str, leased_ms: int) -> dict[str, Any]:
-        tried = {"attempt": attempt, "by": owner}
-        history.append({"at_ms": leased_ms, "what": "leased", **tried})
+        attempt_fields = {"attempt": attempt, "by": owner}
+        history.append({"at_ms": leased_ms, "what": "leased", **attempt_fields})
         if record is not None and record.start is not None and record.start[0] == attempt:
-            history.append({"at_ms": record.start[1], "what": "running", **tried})
-        return tried
+            history.append({"at_ms": record.start[1], "what": "running", **attempt_fields})
+        return attempt_fields
 
     if info["submitted_ms"]:
-        by = {"by": info["submitter"]} if info["submitter"] else {}
-        history.append({"at_ms": info["submitted_ms"], "what": "submitted", **by})
+        submitter_field = {"by": info["submitter"]} if info["submitter"] else {}
+        history.append({"at_ms": info["submitted_ms"], "what": "submitted", **submitter_field})
+
     if record is not None:
         for failure in record.failures:
-            tried = add_attempt(failure.attempt, failure.owner, failure.leased_ms)
-            history.append({"at_ms": failure.at_ms, "what": failure.how, **tried, "reason": failure.reason})
-    known = record is not None and record.failures and record.failures[-1].attempt == info["attempt"]
-    if info["leased_ms"] and not known:
+            attempt_fields = add_attempt(failure.attempt, failure.owner, failure.leased_ms)
+            history.append({"at_ms": failure.at_ms, "what": failure.how, **attempt_fields, "reason": failure.reason})
+
+    is_attempt_listed = record is not None and record.failures and record.failures[-1].attempt == info["attempt"]
+    if info["leased_ms"] and not is_attempt_listed:
         add_attempt(info["attempt"], info["owner"], info["leased_ms"])
+
     if info["ended_ms"]:
         reason = {"reason": info["reason"]} if info["reason"] else {}
         history.append({"at_ms": info["ended_ms"], "what": info["status"], **reason})

@@ -61,20 +61,25 @@ def explain(state: State, name: str, offset: int, now_ms: int, consumers: Consum
     status = info["status"]
     if status == JobStatus.UNKNOWN:
         return [_reason("unknown", f"there is no job {name}/{offset}: the next one will be {name}/{queue.next}")]
+
     refused = [*consumers.refused.of_queue(state, queue.id)] if consumers.refused else []
-    own = next((code for offsets, code in refused if offset in offsets), None)
-    full = (
-        [_reason("storage_full", STORAGE_FULL)] if consumers.are_held_up or own in ("StorageFull", VALUE_WAITS) else []
+    refusal = next((code for offsets, code in refused if offset in offsets), None)
+    full_reasons = (
+        [_reason("storage_full", STORAGE_FULL)]
+        if consumers.are_held_up or refusal in ("StorageFull", VALUE_WAITS)
+        else []
     )
     if queue.options.result_queue and any(code == "QueueFull" for _, code in refused):
-        full.append(_reason("result_queue_full", RESULT_QUEUE_FULL))
+        full_reasons.append(_reason("result_queue_full", RESULT_QUEUE_FULL))
+
     if status in IN_HAND:
-        return [*full, _leased_reason(jobs, offset, status, own)]
+        return [*full_reasons, _leased_reason(jobs, offset, status, refusal)]
     if status not in UNFINISHED:
-        why = f": {info['reason']}" if info.get("reason") else ""
-        again = f"; it was retried as {info['retried_as']}" if "retried_as" in info else ""
-        return [_reason("ended", f"it has ended: {status_in(info)}{why}{again}")]
-    reasons = [*full, *_waiting(state, queue, jobs, offset, consumers)]
+        reason_text = f": {info['reason']}" if info.get("reason") else ""
+        retry_text = f"; it was retried as {info['retried_as']}" if "retried_as" in info else ""
+        return [_reason("ended", f"it has ended: {status_in(info)}{reason_text}{retry_text}")]
+
+    reasons = [*full_reasons, *_waiting(state, queue, jobs, offset, consumers)]
     # These remarks get no code of their own, because a pool lends a waiting job's rank only if it knows all codes.
     if reasons and reasons[-1]["code"] in ("next", "behind", "turn"):
         if consumers.busy_ranks:
@@ -91,21 +96,28 @@ def first_untaken(state: State, name: str, ranges: Ranges, consumers: Consumers)
     """
     queue = job_queue(state, name)
     group = queue.groups[""]
-    taken = {number for wanted in consumers.present for number in _numbers(group.kinds, wanted)}
-    untaken = tuple(number for number in group.kinds.numbers if number not in taken)
+    accepted = {number for selector in consumers.present for number in _numbers(group.kinds, selector)}
+    unaccepted = tuple(number for number in group.kinds.numbers if number not in accepted)
     work_max = state.work + UNTAKEN_WORK
-    if consumers.present and untaken:
+    if consumers.present and unaccepted:
         for first, count in ranges:
             for start, stop in group.ended.gaps(max(first, group.floor), min(first + count, queue.next)):
                 state.work += 1 + ((stop - start) >> 12)
-                offset = next((at for at, _ in group.kinds.within(start, stop, untaken) if group.waits(at)), None)
+                offset = next(
+                    (
+                        candidate
+                        for candidate, _ in group.kinds.within(start, stop, unaccepted)
+                        if group.waits(candidate)
+                    ),
+                    None,
+                )
                 if offset is not None or state.work >= work_max:
                     return offset
     return None
 
 
-def _numbers(kinds: KindIndex, wanted: Wanted) -> Numbers:
-    numbers = kinds.numbers_of(wanted)
+def _numbers(kinds: KindIndex, selector: Wanted) -> Numbers:
+    numbers = kinds.numbers_of(selector)
     return kinds.numbers if numbers is None else numbers
 
 
@@ -122,63 +134,73 @@ def _leased_reason(jobs: Jobs, offset: int, status: JobStatus, refusal: str | No
         return _reason("result_held", f"{owner} holds its large result or saved value until the broker has room for it")
     if refusal is not None:
         return _reason("result_held", f"it has run, and {owner} holds its result until the broker has room for it")
-    begun = "it runs" if status == JobStatus.RUNNING else "it is leased, and no start was reported"
-    return _reason(status, f"{begun}: {owner} has it since {since}, and lease {lease.id} ends {ends}")
+    progress_text = "it runs" if status == JobStatus.RUNNING else "it is leased, and no start was reported"
+    return _reason(status, f"{progress_text}: {owner} has it since {since}, and lease {lease.id} ends {ends}")
 
 
 def _waiting(state: State, queue: Queue, jobs: Jobs, offset: int, consumers: Consumers) -> Iterator[dict[str, Any]]:
     now_ms = jobs.now_ms
     if queue.paused:
         yield _reason("paused", f"queue {queue.name} is paused: resume it")
+
     due_ms = jobs.due_ms(offset)
     if due_ms is not None and due_ms > now_ms:
         record = queue.job_records.at(offset)
-        last = record.failures[-1] if record is not None and record.failures else None
-        event = "was interrupted" if last is not None and last.how == INTERRUPTED else "failed"
-        after = f", after it {event}: {last.reason or last.how}" if last is not None else ""
+        last_failure = record.failures[-1] if record is not None and record.failures else None
+        event = "was interrupted" if last_failure is not None and last_failure.how == INTERRUPTED else "failed"
+        cause_text = (
+            f", after it {event}: {last_failure.reason or last_failure.how}" if last_failure is not None else ""
+        )
         until = f"{moment_text(state.clock.at(due_ms))} ({_span(due_ms - now_ms)} from now)"
-        yield _reason("delayed", f"it is delayed until {until}{after}")
-    held_back = list(_held_back(state, queue, offset, now_ms, consumers))
-    yield from held_back
+        yield _reason("delayed", f"it is delayed until {until}{cause_text}")
+
+    blockers = list(_held_back(state, queue, offset, now_ms, consumers))
+    yield from blockers
     yield from (_reason("pool_waiting", text) for text in consumers.waiting[:NAMED_MAX])
+
     kinds = queue.groups[""].kinds
     present = consumers.present
     kind = kinds.between(offset, offset + 1)
-    takers = [wanted for wanted in present if wanted.accepts(kind)]
-    if consumers.drained and not takers:
+    acceptors = [selector for selector in present if selector.accepts(kind)]
+    if consumers.drained and not acceptors:
         hosts = _some_of(iter(consumers.drained))
-        first = consumers.drained[0]
-        yield _reason("drained", f"the pools on {hosts} are drained: `penstock pool resume {first}` ends that")
+        first_host = consumers.drained[0]
+        yield _reason("drained", f"the pools on {hosts} are drained: `penstock pool resume {first_host}` ends that")
         return
     if consumers.other_host:
         yield _reason("other_host", consumers.other_host)
+
     if not present:
         last_ms = consumers.granted_ms
-        ever = f", the last message was delivered at {moment_text(state.clock.at(last_ms))}" if last_ms else ""
+        last_delivery_text = (
+            f", the last message was delivered at {moment_text(state.clock.at(last_ms))}" if last_ms else ""
+        )
         remedy = "start a pool or a consumer, or see `penstock alloc explain` if an allocator starts its pools"
-        yield _reason("no_consumer", f"{queue.name} has no consumer{ever}: {remedy}")
-    elif not takers and any(wanted._replace(takes_large=True).accepts(kind) for wanted in present):
+        yield _reason("no_consumer", f"{queue.name} has no consumer{last_delivery_text}: {remedy}")
+    elif not acceptors and any(selector._replace(takes_large=True).accepts(kind) for selector in present):
         yield _reason("no_taker", "its arguments exceed max_message: start a pool of Penstock 0.5.0 or later")
         return
-    elif not takers:
-        able = [wanted.room for wanted in present if wanted.room and Wanted(wanted.tasks).accepts(kind)]
+    elif not acceptors:
+        rooms = [selector.room for selector in present if selector.room and Wanted(selector.tasks).accepts(kind)]
         yield (
-            _reason("no_room", _no_room(queue.name, kind, able))
-            if able
+            _reason("no_room", _no_room(queue.name, kind, rooms))
+            if rooms
             else _reason("no_taker", _no_taker(queue.name, kind, present))
         )
         return
-    if any(reason["code"] == "jammed" for reason in held_back):
+
+    if any(reason["code"] == "jammed" for reason in blockers):
         return
     if queue.options.fair_by is not None:
-        if not held_back and (due_ms or 0) <= now_ms:
-            yield from _turn(state, queue, offset, now_ms, consumers.may_read, bool(takers) and not queue.paused)
+        if not blockers and (due_ms or 0) <= now_ms:
+            yield from _turn(state, queue, offset, now_ms, consumers.may_read, bool(acceptors) and not queue.paused)
         return
-    numbers = {number for wanted in takers for number in kinds.numbers_of(wanted) or kinds.numbers}
+
+    numbers = {number for selector in acceptors for number in kinds.numbers_of(selector) or kinds.numbers}
     ahead, all_seen = jobs.ahead(offset, tuple(sorted(numbers)) or None)
     if ahead:
         yield _reason("behind", f"{'' if all_seen else 'at least '}{ahead} other jobs come first")
-    elif all_seen and not held_back and not queue.paused and (due_ms or 0) <= now_ms and takers:
+    elif all_seen and not blockers and not queue.paused and (due_ms or 0) <= now_ms and acceptors:
         yield _reason("next", "it is the next job that a consumer gets")
 
 
@@ -186,31 +208,36 @@ def _turn(
     state: State, queue: Queue, offset: int, now_ms: int, may_read: bool, may_run: bool
 ) -> Iterator[dict[str, Any]]:
     """Yield what comes before a ready job in a fair queue."""
-    who = queue.options.fair_by
+    tenant_noun = queue.options.fair_by
     shares = shares_of(state, queue, now_ms)
     if shares is None:
-        yield _reason("turn", f"{who}s take turns, and the broker is still counting their jobs")
+        yield _reason("turn", f"{tenant_noun}s take turns, and the broker is still counting their jobs")
         return
+
     key = shares.key_at(offset)
-    most = queue.options.max_leased_per_tenant
-    before = shares.before(key, now_ms)
+    leased_max = queue.options.max_leased_per_tenant
+    earlier_tenants = shares.before(key, now_ms)
     (ahead, all_seen) = shares.ahead(offset)
-    if is_limited := most is not None and shares.tenants[key].leased >= most:
-        yield _reason("max_leased", f"its {who} has reached max_leased_per_tenant, which is {most}")
-    if before:
-        names = _some_of(repr(name_of(state, each)) if each else f"jobs without a {who}" for each in before)
-        whose = f"it is the turn of {names}" if may_read else f"it is the turn of another {who}"
-        yield _reason("turn", f"{who}s take turns, and {whose}")
+    if is_limited := leased_max is not None and shares.tenants[key].leased >= leased_max:
+        yield _reason("max_leased", f"its {tenant_noun} has reached max_leased_per_tenant, which is {leased_max}")
+    if earlier_tenants:
+        names = _some_of(
+            repr(name_of(state, tenant)) if tenant else f"jobs without a {tenant_noun}" for tenant in earlier_tenants
+        )
+        turn_text = f"it is the turn of {names}" if may_read else f"it is the turn of another {tenant_noun}"
+        yield _reason("turn", f"{tenant_noun}s take turns, and {turn_text}")
     if ahead:
-        yield _reason("behind", f"{'' if all_seen else 'at least '}{ahead} other jobs of the same {who} come first")
-    elif may_run and not (before or is_limited):
+        yield _reason(
+            "behind", f"{'' if all_seen else 'at least '}{ahead} other jobs of the same {tenant_noun} come first"
+        )
+    elif may_run and not (earlier_tenants or is_limited):
         yield _reason("next", "it is the next job that a consumer gets")
 
 
 def _no_taker(name: str, kind: JobKinds, present: AbstractSet[Wanted]) -> str:
     """Return the explanation for a job whose task no consumer accepts."""
-    tasks = {task for wanted in present for task in wanted.tasks or ()}
-    known = sorted("jobs without a task" if task is None else f"{task!r}" for task in tasks)
+    tasks = {task for selector in present for task in selector.tasks or ()}
+    task_names = sorted("jobs without a task" if task is None else f"{task!r}" for task in tasks)
     job = "names no task"
     advice = "submit it again with the name of its task"
     if (task := _kind_of(kind).task) is not None:
@@ -224,7 +251,7 @@ def _no_taker(name: str, kind: JobKinds, present: AbstractSet[Wanted]) -> str:
             advice = f"start a pool with `penstock pool start {option}`" + ", with MPI" * (without_suffix(task) != task)
         if task.startswith(f"{CALL}."):
             advice += f" on the Python of the submitter, {without_suffix(task).removeprefix(f'{CALL}.')}"
-    return f"it {job}, and the consumers of {name} take only {_some_of(iter(known))}: {advice}"
+    return f"it {job}, and the consumers of {name} take only {_some_of(iter(task_names))}: {advice}"
 
 
 def _no_room(name: str, kind: JobKinds, rooms: Sequence[Room]) -> str:
@@ -232,13 +259,17 @@ def _no_room(name: str, kind: JobKinds, rooms: Sequence[Room]) -> str:
     _, needs, time_ms = _kind_of(kind)
     needed = []
     missing = []
-    for need, (words, more), all_have in zip((*needs, time_ms), IN_WORDS, zip(*rooms, strict=True), strict=True):
+    for need, (format_amount, suffix), offers in zip(
+        (*needs, time_ms), IN_WORDS, zip(*rooms, strict=True), strict=True
+    ):
         if not need:
             continue
-        needed.append(words(need) + more)
-        most = max(need if has is None else has for has in all_have)
-        if most < need:
-            missing.append(f"it needs {needed[-1]}, and the consumers of {name} have at most {words(most)}")
+        needed.append(format_amount(need) + suffix)
+        best_offer = max(need if offer is None else offer for offer in offers)
+        if best_offer < need:
+            missing.append(
+                f"it needs {needed[-1]}, and the consumers of {name} have at most {format_amount(best_offer)}"
+            )
     return "; ".join(missing) or f"it needs {' and '.join(needed)}, and no consumer of {name} has all of that"
 
 
@@ -258,20 +289,23 @@ def _held_back(state: State, queue: Queue, offset: int, now_ms: int, consumers: 
     item = group.pending.at(offset)
     if item is not None and item.due_ms == AWAITING_PARENTS:
         yield _reason("parents", f"it waits for {_some_of(_parents(state, queue, offset))}")
+
     key = queue.extents.at(offset).key_of(offset) if options.ordered_by else None
     owner = group.keys.owner_of(key) if group.keys is not None and key is not None else None
     if owner is not None and owner != offset:
         yield _reason("key", f"{queue.name}/{owner}, which has the same key {key!r}, is not done")
+
     if group.keys is not None and group.is_fresh(offset) and group.is_jammed(state.protocol >= TASKS_PROTOCOL):
         busiest = group.keys.busiest()
-        which = (
+        key_text = (
             f"{busiest!r}, behind {queue.name}/{group.keys.owner_of(busiest)}" if consumers.may_read else "another key"
         )
         yield _reason(
             "jammed",
             f"{group.pending.blocked:,} earlier messages wait for their keys, which is the limit; "
-            f"most wait for {which}",
+            f"most wait for {key_text}",
         )
+
     if options.max_leased is not None and group.leased >= options.max_leased:
         yield _reason(
             "max_leased", f"{group.leased} jobs are leased, and max_leased of {queue.name} is {options.max_leased}"
@@ -281,11 +315,13 @@ def _held_back(state: State, queue: Queue, offset: int, now_ms: int, consumers: 
             "window",
             f"{group.leased} messages are leased, which is the most that the broker allows the waiting consumers",
         )
+
     if options.rate is not None and not queue.rate_limiter.allowance(options.rate, now_ms):
         messages, period_ms = options.rate
         yield _reason("rate", f"the rate of {queue.name} is used up: {messages} in {_span(period_ms)}")
-    this = queue.extents.at(offset), Span(offset, offset + 1, 0, 0)
-    if is_isolated(queue, group, this):
+
+    extent_span = queue.extents.at(offset), Span(offset, offset + 1, 0, 0)
+    if is_isolated(queue, group, extent_span):
         yield _reason(
             "alone", f"consumers died while holding it: it needs a consumer with no other job of {queue.name}"
         )
@@ -304,7 +340,7 @@ def _parents(state: State, queue: Queue, offset: int) -> Iterator[str]:
         if (parent := state.queues.find(name, incarnation)) is None:
             continue
         group = parent.groups[""]
-        for start, stop in (it for first, end in ranges for it in group.ended.gaps(max(first, group.floor), end)):
+        for start, stop in (gap for first, end in ranges for gap in group.ended.gaps(max(first, group.floor), end)):
             yield f"{name}/{start}" if stop - start == 1 else f"{name}/{start}-{stop - 1}"
 
 

@@ -52,12 +52,13 @@ def job_result(
     if 0 <= offset < queue.next and not queue.groups[""].has_ended(offset):
         # The job has not finished, as is usual here. Returning early avoids building `Jobs`, which scans all leases.
         return None
+
     info = Jobs(state, queue, now_ms).describe(offset)
     outcome = queue.outcomes.at(offset)
     raw = None
     if outcome is not None and outcome.start >= 0:
-        at = outcome.start + (offset - outcome.first if outcome.each else 0)
-        raw = one_body(payload, outcome.entry_index, payload.messages(outcome.entry_index, at, 1)[0][0], args)
+        body_index = outcome.start + (offset - outcome.first if outcome.each else 0)
+        raw = one_body(payload, outcome.entry_index, payload.messages(outcome.entry_index, body_index, 1)[0][0], args)
     acked = {"acked": True} if "acked" in info else {}
     codes = {} if outcome is None else declared_codes(queue, [(outcome.owner, offset, offset + 1)])
     return ReadResult({"status": info["status"], "reason": info.get("reason", ""), **acked, **codes}, raw)
@@ -77,8 +78,8 @@ def one_body(payloads: PayloadReader, entry_index: int, body: bytes, args: Args)
 
 def call(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult | None:
     """Like `job_result`, for the job that a `call` request created. The reply also has the job's offset."""
-    found = job_result(state, args, now_ms, payload, caller)
-    return None if found is None else ReadResult({"offset": args["offset"], **found.body}, found.payload)
+    result = job_result(state, args, now_ms, payload, caller)
+    return None if result is None else ReadResult({"offset": args["offset"], **result.body}, result.payload)
 
 
 def outcomes(
@@ -93,16 +94,18 @@ def outcomes(
     limit = args["limit"]
     size_max = min(args["bytes"], ANSWER_BYTES)
     if "jobs" in args:
-        wanted = args["jobs"] = _ranges_in(args["jobs"])
-        after = after or queue.outcomes.before(wanted.start)
+        requested = args["jobs"] = _ranges_in(args["jobs"])
+        after = after or queue.outcomes.before(requested.start)
         # Stop once all requested jobs have been found, instead of scanning all later outcomes.
-        limit = min(limit, max(1, wanted.total))
+        limit = min(limit, max(1, requested.total))
+
     user = only_of(caller, queue.name)
-    read_max = state.work + READ_WORK
-    passed = 0
+    work_max = state.work + READ_WORK
+    skipped_steps = 0
     rows: list[list[Any]] = []
     parts: list[Part] = []
     sent: list[Outcome] = []
+
     for entry_index, step in queue.outcomes.after(after):
         after = entry_index
         state.work += OUTCOME_WORK * len(step)
@@ -110,26 +113,31 @@ def outcomes(
             step = list(_wanted_part(step, args["jobs"]))
         if user is not None:
             step = _own_part(step, queue, user)
-        passed += not step
+        skipped_steps += not step
+
         if step and args["bodies"]:
             sent += step
             parts += (added := list(_bodies(step, payload)))
             size_max -= sum([part.bounds.size(part.start, part.end) for part in added if part.bounds is not None])
             if state.values.count and added and MARK in added[0].payload:
                 size_max -= sum(map(inline_size, unpack_payload(join_payload(added))[0]))
-        long = None if len(step) <= WHOLE_REASONS_MAX else REASON_LISTED_MAX
-        rows += [[outcome.first, outcome.count, outcome.status, outcome.reason[:long]] for outcome in step]
+
+        reason_max = None if len(step) <= WHOLE_REASONS_MAX else REASON_LISTED_MAX
+        rows += [[outcome.first, outcome.count, outcome.status, outcome.reason[:reason_max]] for outcome in step]
         limit -= sum([outcome.count for outcome in step])
         size_max -= ROW_BYTES * len(step)
-        if limit <= 0 or size_max <= 0 or passed >= SCAN_MAX or state.work >= read_max:
+
+        if limit <= 0 or size_max <= 0 or skipped_steps >= SCAN_MAX or state.work >= work_max:
             limit = 0
             break
+
     # Advance the cursor, so that a request that has to wait does not scan the same outcomes again.
     args["after"] = after
     if not rows:
         return None if limit > 0 else ReadResult({"next": after, "outcomes": rows, "more": True})
+
     body = {"next": after, "outcomes": rows}
-    body |= declared_codes(queue, ((it.owner, it.first, it.first + it.count) for it in sent))
+    body |= declared_codes(queue, ((outcome.owner, outcome.first, outcome.first + outcome.count) for outcome in sent))
     if queue.job_records.rows and "jobs" not in args:
         body |= _with_records(queue, rows)
     entries = [outcome.entry_index for outcome in sent]
@@ -138,43 +146,43 @@ def outcomes(
 
 def _with_records(queue: Queue, rows: Iterable[list[Any]]) -> dict[str, list[int]]:
     """Return the offsets of the jobs in `rows` that have log lines, and of those that have saved values."""
-    found: dict[str, list[int]] = {}
+    offsets: dict[str, list[int]] = {}
     for first, count, *_ in rows:
         for start, stop, record in queue.job_records.along(first, first + count):
             if record is not None and record.lines:
-                found.setdefault("logged", []).extend(range(start, stop))
+                offsets.setdefault("logged", []).extend(range(start, stop))
             if record is not None and record.saved is not None:
-                found.setdefault("saved", []).extend(range(start, stop))
-    return found
+                offsets.setdefault("saved", []).extend(range(start, stop))
+    return offsets
 
 
 def _ranges_in(jobs: RangeSet | Iterable[tuple[int, int]]) -> RangeSet:
     """Convert (first, count) pairs, which may overlap, to a `RangeSet`."""
     if isinstance(jobs, RangeSet):
         return jobs
-    found = RangeSet()
+    ranges = RangeSet()
     for first, count in jobs:
-        found.include(first, min(first + count, 2 * OFFSET_MAX - 1))  # The end must fit into 64 bits.
-    return found
+        ranges.include(first, min(first + count, 2 * OFFSET_MAX - 1))  # The end must fit into 64 bits.
+    return ranges
 
 
-def _wanted_part(step: list[Outcome], wanted: RangeSet) -> Iterator[Outcome]:
+def _wanted_part(step: list[Outcome], requested: RangeSet) -> Iterator[Outcome]:
     for outcome in step:
         end = outcome.first + outcome.count
-        if (wanted.end_at(outcome.first) or 0) >= end:
+        if (requested.end_at(outcome.first) or 0) >= end:
             yield outcome
         elif outcome.count > 1:
-            yield from (outcome.part(first, stop) for first, stop in wanted.within(outcome.first, end))
+            yield from (outcome.part(first, stop) for first, stop in requested.within(outcome.first, end))
 
 
 def _own_part(step: list[Outcome], queue: Queue, user: int) -> list[Outcome]:
     """Return the outcomes in `step`, reduced to the jobs that this user submitted."""
-    found: list[Outcome] = []
+    selected: list[Outcome] = []
     for outcome in step:
         for first, end, submitter in queue.submitters.users(outcome.first, outcome.first + outcome.count):
             if submitter == user:
-                found.append(outcome.part(first, end))
-    return found
+                selected.append(outcome.part(first, end))
+    return selected
 
 
 def _bodies(step: list[Outcome], payload: PayloadReader) -> Iterator[Part]:
@@ -183,13 +191,14 @@ def _bodies(step: list[Outcome], payload: PayloadReader) -> Iterator[Part]:
     raw = payload(index) if any(outcome.start >= 0 for outcome in step) else b""
     # Leave out the results' headers. They hold the jobs' arguments, which only the `jobs` request returns.
     bounds = payload.bounds(index, raw)._replace(headers=None) if raw else None
-    left = SHARED_MAX
+
+    remaining_bytes = SHARED_MAX
     for outcome in step:
         if outcome.start >= 0 and outcome.each:
             yield Part(raw, outcome.start, outcome.start + outcome.count, False, bounds)
             continue
         error = payload.messages(index, outcome.start, 1)[0][0] if outcome.start >= 0 else b""
-        left -= len(error) * outcome.count
+        remaining_bytes -= len(error) * outcome.count
         # Errors beyond SHARED_MAX are sent empty. The client can still get them with `job_result`.
-        shared = pack_payload([error if left >= 0 else b""] * outcome.count)
+        shared = pack_payload([error if remaining_bytes >= 0 else b""] * outcome.count)
         yield Part(shared, 0, outcome.count, True, bounds_of(shared))

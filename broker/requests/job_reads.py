@@ -33,14 +33,15 @@ def job_status(state: State, args: Args, now_ms: int, payload: PayloadReader, ca
     jobs = Jobs(state, queue, now_ms)
     offsets = args["offsets"]
     state.work += 2 * len(offsets)
-    known = sorted({*offsets} - {-1}, key=queue.outcomes.step_of)  # -1 is never the offset of a job.
-    found = {offset: _listed(jobs.describe(offset)) for offset in [*known, -1]}
+    unique_offsets = sorted({*offsets} - {-1}, key=queue.outcomes.step_of)  # -1 is never the offset of a job.
+    infos = {offset: _listed(jobs.describe(offset)) for offset in [*unique_offsets, -1]}
+
     if "term_ms" in args:
-        for offset in known:
+        for offset in unique_offsets:
             if (is_later := jobs.is_later(offset, args["term_ms"])) is not None:
-                found[offset]["is_later"] = is_later
+                infos[offset]["is_later"] = is_later
     reruns = {"has_reruns": True} if queue.job_records.has_reruns else {}
-    return ReadResult({"jobs": [found[offset] for offset in offsets], **reruns})
+    return ReadResult({"jobs": [infos[offset] for offset in offsets], **reruns})
 
 
 def job_ranges(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
@@ -48,18 +49,19 @@ def job_ranges(state: State, args: Args, now_ms: int, payload: PayloadReader, ca
     jobs = Jobs(state, job_queue(state, args["queue"]), now_ms)
     end = args["offset"] + args["count"]
     work_max = state.work + RANGES_WORK
-    at = args["offset"]
+    next_offset = args["offset"]
     ranges: list[list[Any]] = []
-    for first, stop, status, is_kept in _stretches(jobs, at, end):
+
+    for first, stop, status, is_kept in _stretches(jobs, next_offset, end):
         state.work += 1
-        at = stop
+        next_offset = stop
         if ranges and ranges[-1][2:] == [status, is_kept]:
             ranges[-1][1] += stop - first
         else:
             ranges.append([first, stop - first, status, is_kept])
         if len(ranges) >= RANGES_MAX or state.work >= work_max:
             break
-    return ReadResult({"ranges": ranges, "next": at})
+    return ReadResult({"ranges": ranges, "next": next_offset})
 
 
 def _stretches(jobs: Jobs, first: int, end: int) -> Iterator[Stretch]:
@@ -67,17 +69,17 @@ def _stretches(jobs: Jobs, first: int, end: int) -> Iterator[Stretch]:
 
     Adjacent ranges may have the same status.
     """
-    known = min(end, jobs.queue.next)
-    if first < known:
-        for start, stop, status, _ in jobs.live(first, known):
+    existing_end = min(end, jobs.queue.next)
+    if first < existing_end:
+        for start, stop, status, _ in jobs.live(first, existing_end):
             start = max(first, start)
-            stop = min(stop, known)
+            stop = min(stop, existing_end)
             if start < stop:
                 yield from _ended(jobs, first, start)
                 yield start, stop, status, False
                 first = stop
-    yield from _ended(jobs, first, known)
-    if (first := max(first, known)) < end:
+    yield from _ended(jobs, first, existing_end)
+    if (first := max(first, existing_end)) < end:
         yield first, end, JobStatus.UNKNOWN, False
 
 
@@ -92,8 +94,10 @@ def _ended(jobs: Jobs, first: int, end: int) -> Iterator[Stretch]:
         block = first // BLOCK
         start = block * BLOCK
         stop = (block + 1) * BLOCK
-        there = min(stop, queue.next)
-        status = queue.outcomes.common_status(block, there - start - group.unfinished_between(start, there))
+        existing_end = min(stop, queue.next)
+        status = queue.outcomes.common_status(
+            block, existing_end - start - group.unfinished_between(start, existing_end)
+        )
         stop = min(stop, end)
         if status is not None:
             yield first, stop, status, True
@@ -121,13 +125,14 @@ def find_jobs(state: State, args: Args, now_ms: int, payload: PayloadReader, cal
     queue = job_queue(state, args["queue"])
     if (age_ms := args.get("reuse_ms")) is not None:
         return ReadResult(find_reusable(state, queue, args["ids"], age_ms, now_ms, payload, caller))
+
     offsets = [holder_of(state, queue, id) for id in args["ids"]]
     user = only_of(caller, queue.name)
     if user is not None:
         # Sort the offsets, because adjacent jobs are read from disk together.
-        known = sorted({at for at in offsets if at is not None})
-        own = {at for at in known if is_of(queue, user, at)}
-        offsets = [at if at in own else None for at in offsets]
+        existing = sorted({offset for offset in offsets if offset is not None})
+        user_offsets = {offset for offset in existing if is_of(queue, user, offset)}
+        offsets = [offset if offset in user_offsets else None for offset in offsets]
     return ReadResult({"offsets": offsets})
 
 
@@ -135,8 +140,8 @@ def job_info(state: State, args: Args, now_ms: int, payload: PayloadReader, call
     queue = job_queue(state, args["queue"])
     info = describe_job(state, queue, args["offset"], now_ms, payload)
     info["dependents"] = dependents_of(state, queue, args["offset"], caller)
-    is_wanted = args.get("message") and info["status"] != JobStatus.UNKNOWN
-    return ReadResult(info, whole_message(state, queue, info, payload) if is_wanted else None)
+    needs_message = args.get("message") and info["status"] != JobStatus.UNKNOWN
+    return ReadResult(info, whole_message(state, queue, info, payload) if needs_message else None)
 
 
 def saved_value(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:

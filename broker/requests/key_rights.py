@@ -19,19 +19,22 @@ def check_keys(state: State, caller: Caller, op: str, args: Args) -> None:
     """Check a request about keys. Users may manage their own keys, and only admins may manage other users' keys."""
     access = state.access
     kind = args.get("kind")
-    known = access.keys.get(args.get("public", b""))
+    existing = access.keys.get(args.get("public", b""))
+
     if op == "key_add" and kind == TOKEN and not args.get("name"):
         raise InvalidArgument("the token has no name", "give one: it is needed to revoke the token")
     # An existing token must not change, because other tokens that it has issued depend on its scope and expiry.
-    if op == "key_add" and known is not None and known.kind == TOKEN:
+    if op == "key_add" and existing is not None and existing.kind == TOKEN:
         raise AlreadyExists("this token exists already, and tokens do not change", "generate a new key pair")
     if kind == PASSWORD and not access.has_passwords:
         raise PermissionDenied("passwords are switched off", "make a token for the user")
+
     if caller.is_admin and caller.kind != PASSWORD:
         return
-    if args.get("user", caller.name) != caller.name or (known is not None and known.user != caller.user):
+    if args.get("user", caller.name) != caller.name or (existing is not None and existing.user != caller.user):
         message = f"{caller.name} has no right to the keys of other users"
         raise PermissionDenied(message, caller.explain_denial([ADMIN], EVERYTHING, "ask an admin"))
+
     if caller.kind == TOKEN:
         _check_issuer(access, caller, op, args)
     if kind == PASSWORD and caller.kind != PASSWORD:
@@ -46,8 +49,8 @@ def guessed_password(access: AccessTable, caller: Caller, args: Args) -> bytes |
     That key can only be derived from the password. So the caller has guessed the password, and the refusal confirms it.
     """
     public: bytes = args.get("public", b"")
-    known = access.keys.get(public)
-    return public if known is not None and known.kind == PASSWORD and known.user != caller.user else None
+    existing = access.keys.get(public)
+    return public if existing is not None and existing.kind == PASSWORD and existing.user != caller.user else None
 
 
 def _check_issuer(access: AccessTable, caller: Caller, op: str, args: Args) -> None:
@@ -60,10 +63,10 @@ def _check_issuer(access: AccessTable, caller: Caller, op: str, args: Args) -> N
     if op == "key_add" and args["kind"] != TOKEN:
         raise PermissionDenied(f"a token cannot add a {args['kind']}, but only further tokens", "log in as the user")
     if op == "key_remove":
-        named = access.named(caller.user, args.get("name"), args["logins"]) | (
+        named_keys = access.named(caller.user, args.get("name"), args["logins"]) | (
             {args.get("public")} & access.keys.keys()
         )
-        if not named <= may_see_keys(access, caller):
+        if not named_keys <= may_see_keys(access, caller):
             raise PermissionDenied("this token may only revoke tokens that were made with it", "log in as the user")
 
 
@@ -82,14 +85,18 @@ def issued(caller: Caller, args: Args) -> Args:
     """
     if caller.kind != TOKEN or caller.is_admin:
         return {}
+
     scope = args.get("scope")
     expires_ms = args.get("expires_ms", caller.expires_ms)
     if caller.scope is not None:
-        own = [*map(str, caller.scope)]
-        scope = own if scope is None else scope
-        for wanted in map(Grant.parse, scope):
-            if not any(grant.includes(wanted) for grant in caller.scope):
-                raise PermissionDenied(f"this token may not hand on {wanted}", f"its scope is {', '.join(own)}")
+        issuer_scope = [*map(str, caller.scope)]
+        scope = issuer_scope if scope is None else scope
+        for requested in map(Grant.parse, scope):
+            if not any(grant.includes(requested) for grant in caller.scope):
+                raise PermissionDenied(
+                    f"this token may not hand on {requested}", f"its scope is {', '.join(issuer_scope)}"
+                )
+
     if caller.expires_ms is not None and expires_ms > caller.expires_ms:
         raise PermissionDenied(
             f"the new token would last until {moment_text(expires_ms)}",

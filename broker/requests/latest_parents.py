@@ -19,18 +19,18 @@ def list_latest_parents(state: State, parents: Iterable[Range]) -> tuple[Range, 
 
     If that retry was cancelled by hand, the parent's last successful run counts instead.
     """
-    found: list[Range] = []
+    ranges: list[Range] = []
     for name, first, count in parents:
         for start, stop in _follow_retries(state, state.queue(name), first, first + count):
-            if found and (found[-1][0], found[-1][1] + found[-1][2]) == (name, start):
-                found[-1] = name, found[-1][1], found[-1][2] + stop - start
-            elif len(found) < PARENTS_MAX:
-                found.append((name, start, stop - start))
+            if ranges and (ranges[-1][0], ranges[-1][1] + ranges[-1][2]) == (name, start):
+                ranges[-1] = name, ranges[-1][1], ranges[-1][2] + stop - start
+            elif len(ranges) < PARENTS_MAX:
+                ranges.append((name, start, stop - start))
             else:
                 raise InvalidArgument(
                     f"the job would wait for more than {PARENTS_MAX} ranges of jobs", "submit it again"
                 )
-    return tuple(found)
+    return tuple(ranges)
 
 
 def find_retried(state: State, parents: Iterable[Range]) -> str | None:
@@ -45,36 +45,37 @@ def find_retried(state: State, parents: Iterable[Range]) -> str | None:
 
 
 def _distance_to_retry(queue: Queue, record: JobRecord | None) -> int:
-    again = None if record is None else record.again
-    return again[1] if again is not None and again[0] in (None, queue.name) else 0
+    retry = None if record is None else record.again
+    return retry[1] if retry is not None and retry[0] in (None, queue.name) else 0
 
 
 def _follow_retries(state: State, queue: Queue, first: int, end: int) -> Iterator[tuple[int, int]]:
-    waiting = [(first, end, 0)]  # The last number is the distance from the original jobs.
-    while waiting:
-        first, end, moved = waiting.pop()
+    stack = [(first, end, 0)]  # The last number is the distance from the original jobs.
+    while stack:
+        first, end, total_distance = stack.pop()
         start, stop, record = next(queue.job_records.along(first, end))
-        waiting += [(stop, end, moved)] if stop < end else []
+        stack += [(stop, end, total_distance)] if stop < end else []
         state.work += 1
+
         if distance := _distance_to_retry(queue, record):
-            waiting.append((start + distance, stop + distance, moved + distance))
+            stack.append((start + distance, stop + distance, total_distance + distance))
             continue
-        if moved:
+        if total_distance:
             for outcome in queue.outcomes.between(start, stop):
                 if outcome.status == JobStatus.CANCELLED and outcome.reason == CANCELLED:
                     yield from [(start, outcome.first)] if start < outcome.first else ()
                     start = outcome.first + outcome.count
-                    for at in range(outcome.first, start):
+                    for offset in range(outcome.first, start):
                         state.work += 1
-                        yield (chosen := _find_last_success(queue, at - moved, at)), chosen + 1
+                        yield (chosen := _find_last_success(queue, offset - total_distance, offset)), chosen + 1
         yield from [(start, stop)] if start < stop else ()
 
 
 def _find_last_success(queue: Queue, offset: int, last: int) -> int:
     """Return the last run of a job that is done, or else `last`, which is its latest retry."""
-    found = last
+    success = last
     while offset < last:
         if (outcome := queue.outcomes.at(offset)) is not None and outcome.status == JobStatus.DONE:
-            found = offset
+            success = offset
         offset += _distance_to_retry(queue, queue.job_records.at(offset)) or last
-    return found
+    return success

@@ -28,12 +28,12 @@ def cluster_info(
     state: State,
     connected: set[int],
     refusals: Mapping[int, str],
-    rooms: Mapping[int, int],
+    free_bytes: Mapping[int, int],
     now_ms: int,
 ) -> dict[str, Any]:
     """Build the reply to a `cluster` request from what this node knows.
 
-    `refusals` gives the reasons why some nodes cannot be connected. `rooms` gives each node's free space for new
+    `refusals` gives the reasons why some nodes cannot be connected. `free_bytes` gives each node's free space for new
     messages.
     """
     log = raft.log
@@ -42,14 +42,15 @@ def cluster_info(
     for node in members.everyone:
         peer = raft.peers.get(node) if raft.is_primary else None
         address = state.addresses.get(node, NO_ADDRESS)
-        match = heard_ms = None
+        match = silent_ms = None
         if raft.is_primary and node == raft.node:
             match = log.last
-            heard_ms = 0
+            silent_ms = 0
         elif peer is not None:
             # If a node has not replied in this term, its progress is unknown. Reporting 0 would be wrong.
             match = peer.match if peer.round else None
-            heard_ms = _since_ms(peer.heard_ms, now_ms)
+            silent_ms = _since_ms(peer.heard_ms, now_ms)
+
         rows.append(
             {
                 "node": node,
@@ -58,15 +59,16 @@ def cluster_info(
                 "match": match,
                 "lag": None if match is None else log.last - match,
                 "lag_bytes": None if match is None else log.bytes_after(match),
-                "heard_ms": heard_ms,
+                "heard_ms": silent_ms,
                 "connected": node == raft.node or node in connected,
                 "refusal": refusals.get(node),
-                "room_bytes": rooms.get(node),
+                "room_bytes": free_bytes.get(node),
                 "listen": address.listen or None,
                 "publish": address.publish or None,
                 "public_key": address.key or None,
             }
         )
+
     return {
         "node": raft.node, "role": raft.role.value, "term": raft.term, "primary": raft.primary or None,
         "commit": log.commit, "applied": state.applied, "floor": log.floor, "protocol": state.protocol,
@@ -88,9 +90,9 @@ def explain_ignored_peers(raft: Raft, state: State, listed: Mapping[int, Address
     )
 
 
-def _since_ms(heard_ms: int, now_ms: int) -> int | None:
+def _since_ms(received_ms: int, now_ms: int) -> int | None:
     """Return the time since a node was last heard from, or None if it has been silent since its connection broke."""
-    return None if heard_ms < 0 else max(0, now_ms - heard_ms)
+    return None if received_ms < 0 else max(0, now_ms - received_ms)
 
 
 def add(raft: Raft, state: State, disks: Disks, args: Args, now_ms: int) -> Proposal:
@@ -99,23 +101,27 @@ def add(raft: Raft, state: State, disks: Disks, args: Args, now_ms: int) -> Prop
     key = _key(args, any(address.key for address in state.addresses.values()))
     client, listen, publish = (to_connect(args[name], name) for name in ("client", "listen", "publish"))
     address = Address(client, listen, publish, key)
+
     if node in raft.members.everyone:
         raise InvalidArgument(f"node {node} belongs to the cluster already", _other_id(raft, state))
-    others = [other.key for member, other in state.addresses.items() if member in raft.members.everyone]
-    if address.key and address.key in others:
+    member_keys = [
+        member_address.key for member, member_address in state.addresses.items() if member in raft.members.everyone
+    ]
+    if address.key and address.key in member_keys:
         raise InvalidArgument(f"public_key of node {node} belongs to another node", "every node has a key of its own")
     if node in state.addresses:
         raise InvalidArgument(f"node {node} used to belong to the cluster", _other_id(raft, state))
-    for member, other in state.addresses.items():
-        if member in raft.members.everyone and (taken := {*address[:3]} & {*other[:3]}):
+    for member, member_address in state.addresses.items():
+        if member in raft.members.everyone and (duplicates := {*address[:3]} & {*member_address[:3]}):
             raise InvalidArgument(
-                f"node {member} has the address {', '.join(sorted(taken))}", "every node has addresses of its own"
+                f"node {member} has the address {', '.join(sorted(duplicates))}", "every node has addresses of its own"
             )
     if raft.node not in state.addresses:
         raise InvalidArgument(
             f"node {raft.node} was started alone: it has no address for other nodes, so none can join it",
             "list it as [[cluster.peer]] in its own daemon.toml, and start it again",
         )
+
     members = Members(raft.members.voters, (*raft.members.learners, node))
     return _change(raft, state, disks, members, {node: address}, now_ms)
 
@@ -127,10 +133,10 @@ def _free_id(raft: Raft, state: State) -> int:
 
 def _other_id(raft: Raft, state: State) -> str:
     """Return a hint that suggests a free id. An offline `penstock init --join` may have chosen a used one."""
-    free = _free_id(raft, state)
+    free_id = _free_id(raft, state)
     return (
-        f"an id is never used again, and {free} is free: set node.id and the id of its [[cluster.peer]] to {free}, or "
-        f"write its directory again with penstock init --join ... --node {free} --force"
+        f"an id is never used again, and {free_id} is free: set node.id and the id of its [[cluster.peer]] to "
+        f"{free_id}, or write its directory again with penstock init --join ... --node {free_id} --force"
     )
 
 
@@ -161,8 +167,9 @@ def promotion(raft: Raft, state: State, disks: Disks, connected: set[int], now_m
             continue
         if peer is None or peer.match + PROMOTE_LAG < raft.log.last or peer.match == 0:
             continue
+
         voters = tuple(sorted((*raft.members.voters, learner)))
-        members = Members(voters, tuple(it for it in raft.members.learners if it != learner))
+        members = Members(voters, tuple(node for node in raft.members.learners if node != learner))
         if not raft.member_change_error(members) and not raft.missing_voters(members, now_ms):
             return _set(state, disks, members, {})
     return None
@@ -170,24 +177,24 @@ def promotion(raft: Raft, state: State, disks: Disks, connected: set[int], now_m
 
 def check_transfer(raft: Raft, args: Args) -> int:
     """Check and return the node that should become the primary. Raises NotFound or InvalidArgument."""
-    to: int = args["to"]
-    if to not in raft.members.voters:
-        raise NotFound(f"node {to} is not a voter of the cluster", "look at `cluster status` for the voters")
-    if to == raft.node:
-        raise InvalidArgument(f"node {to} is the primary already", "name another voter")
-    return to
+    target: int = args["to"]
+    if target not in raft.members.voters:
+        raise NotFound(f"node {target} is not a voter of the cluster", "look at `cluster status` for the voters")
+    if target == raft.node:
+        raise InvalidArgument(f"node {target} is the primary already", "name another voter")
+    return target
 
 
-def _key(args: Args, encrypted: bool) -> str:
-    """Check and return the public key of a new node. `encrypted` says whether the existing nodes have keys."""
-    if encrypted != ("public_key" in args):
+def _key(args: Args, is_encrypted: bool) -> str:
+    """Check and return the public key of a new node. `is_encrypted` says whether the existing nodes have keys."""
+    if is_encrypted != ("public_key" in args):
         raise InvalidArgument(
             "the nodes of this cluster have keys, and public_key is missing"
-            if encrypted
+            if is_encrypted
             else "public_key is given, but the nodes of this cluster have no keys",
-            "give the key that `penstock init` shows" if encrypted else "leave it out",
+            "give the key that `penstock init` shows" if is_encrypted else "leave it out",
         )
-    if not encrypted:
+    if not is_encrypted:
         return ""
     key: str = args["public_key"]
     if not PUBLIC_KEY.fullmatch(key):
@@ -197,23 +204,25 @@ def _key(args: Args, encrypted: bool) -> str:
     return key
 
 
-def _change(raft: Raft, state: State, disks: Disks, members: Members, new: dict[int, Address], now_ms: int) -> Proposal:
-    why = raft.member_change_error(members)
-    if why:
-        raise InvalidArgument(f"the members cannot be changed now: {why}", "try again in a moment")
-    if missed := raft.missing_voters(members, now_ms):
-        nodes = ("node " if len(missed) == 1 else "nodes ") + ", ".join(map(str, missed))
+def _change(
+    raft: Raft, state: State, disks: Disks, members: Members, new_addresses: dict[int, Address], now_ms: int
+) -> Proposal:
+    reason = raft.member_change_error(members)
+    if reason:
+        raise InvalidArgument(f"the members cannot be changed now: {reason}", "try again in a moment")
+    if silent_voters := raft.missing_voters(members, now_ms):
+        nodes = ("node " if len(silent_voters) == 1 else "nodes ") + ", ".join(map(str, silent_voters))
         voters = ", ".join(map(str, members.voters))
         raise InvalidArgument(
             f"{nodes} did not answer lately: fewer than a majority of the voters {voters} would be alive",
             f"bring {nodes} back, or remove the dead first; if a majority is gone for good, `cluster force-new`",
         )
-    return Proposal(_set(state, disks, members, new), b"")
+    return Proposal(_set(state, disks, members, new_addresses), b"")
 
 
-def _set(state: State, disks: Disks, members: Members, new: dict[int, Address]) -> cmd.SetMembers:
+def _set(state: State, disks: Disks, members: Members, new_addresses: dict[int, Address]) -> cmd.SetMembers:
     # Record each member's data directory id in the membership entry, so that every node that counts votes knows them.
-    met = {**disks, **state.disks}
-    addresses = tuple((node, *address) for node, address in sorted({**state.addresses, **new}.items()))
-    known = tuple((node, met[node]) for node in members.everyone if node in met)
-    return cmd.SetMembers(members.voters, members.learners, addresses, known)
+    all_disks = {**disks, **state.disks}
+    addresses = tuple((node, *address) for node, address in sorted({**state.addresses, **new_addresses}.items()))
+    member_disks = tuple((node, all_disks[node]) for node in members.everyone if node in all_disks)
+    return cmd.SetMembers(members.voters, members.learners, addresses, member_disks)

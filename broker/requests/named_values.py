@@ -52,30 +52,34 @@ def put(args: Args, payload: bytes | None, bounds: Bounds, room_bytes: int, has_
     start = args["start"]
     check_protocol(state, "stores large values", RESULTS_PROTOCOL)
     check_id(id)
-    known = state.values.get(id)
-    stored = 0 if known is None else known.stored
+
+    existing = state.values.get(id)
+    stored_bytes = 0 if existing is None else existing.stored
     is_file = has_files and id.startswith(f"{FILES}/")
-    if known is None and len(state.values.unheld) >= UNHELD_MAX:
+
+    if existing is None and len(state.values.unheld) >= UNHELD_MAX:
         raise LimitReached(f"{UNHELD_MAX} large values belong to no job", "submit or release some", retryable=True)
     if size > bounds.max_value and not is_file:
         raise too_large("a value", size, bounds.max_value)
-    if size - stored > room_bytes and not is_file and known is None:
+    if size - stored_bytes > room_bytes and not is_file and existing is None:
         raise StorageFull(
             f"a value needs {size_text(size)}, but the storage has room for only {size_text(max(0, room_bytes))}",
             "delete results with `penstock job forget`, free some of its disk, or give a larger [storage] map_size",
         )
+
     claim = args["queue"] if args["shared"] or args["code"] else "", args["code"], _job_of(state, args)
     if payload is None or is_file:
         return Proposal(cmd.PutValue(id, size, 0, size if is_file else 0, *claim), NO_PAYLOAD)
+
     raw, (part,), _ = bodies(payload, 1, bounds)
     end = start + len(part)
     if len(part) > PART_BYTES or end > size:
         raise InvalidArgument(
             f"the part has the bytes {start} to {end} of {size}", f"send parts of at most {PART_BYTES} bytes, in order"
         )
-    if start < stored:  # Another client of this user is writing the same value.
-        raw = pack_payload([part[stored - start :]]) if end > stored else NO_PAYLOAD
-        start = stored
+    if start < stored_bytes:  # Another client of this user is writing the same value.
+        raw = pack_payload([part[stored_bytes - start :]]) if end > stored_bytes else NO_PAYLOAD
+        start = stored_bytes
     return Proposal(cmd.PutValue(id, size, start, end, *claim), raw)
 
 
@@ -103,27 +107,32 @@ def with_values(op: str, proposal: Proposal, bounds: Bounds, caller: Caller | No
     Raises InvalidArgument, NotFound, PermissionDenied or TooLarge.
     """
     state = bounds.state
-    (some, headers) = unpack_payload(proposal.payload)
-    refs = [ref for body in filter(is_stub, some) for ref in _checked_refs(body, bounds, op == "restore")]
-    listed = {it[VALUES]: None for it in headers or () if it and type(it.get(VALUES)) is str}
-    sizes: dict[str, int | None] = {id: None for text in listed for id in text.split()}
+    (all_bodies, headers) = unpack_payload(proposal.payload)
+    refs = [ref for body in filter(is_stub, all_bodies) for ref in _checked_refs(body, bounds, op == "restore")]
+    id_lists = {header[VALUES]: None for header in headers or () if header and type(header.get(VALUES)) is str}
+    sizes: dict[str, int | None] = {id: None for text in id_lists for id in text.split()}
+
     if len(sizes) + len(refs) > NAMED_MAX:
         raise TooLarge(f"the request names {len(sizes) + len(refs)} large values", f"name at most {NAMED_MAX}")
     if caller is not None and op != "job_rerun":  # The broker itself has copied those jobs, whose owner it has checked.
         check_owner(caller, [*sizes, *(ref.id for ref in refs)])
-    found = dict[str, None]()
+
+    value_ids = dict[str, None]()
     new_bytes = 0
     for id, size in (*sizes.items(), *refs):
         check_id(id)
         value = state.values.get(id)
         if value is not None and value.stored == value.size and size in (None, value.size):
-            found[id] = None
+            value_ids[id] = None
             # Jobs share a listed value, so only its first job counts its size.
             new_bytes += value.size if size is None and not value.holders and not value.is_code else 0
         elif op != "restore":  # An import keeps a job whose value was already lost.
             raise missing(id)
-    command = _weighed(proposal.command, some, headers, bounds, new_bytes) if refs or new_bytes else proposal.command
-    return Proposal(command, proposal.payload), found
+
+    command = (
+        _weighed(proposal.command, all_bodies, headers, bounds, new_bytes) if refs or new_bytes else proposal.command
+    )
+    return Proposal(command, proposal.payload), value_ids
 
 
 def _checked_refs(stub: bytes, bounds: Bounds, is_import: bool) -> list[Ref]:
@@ -134,44 +143,54 @@ def _checked_refs(stub: bytes, bounds: Bounds, is_import: bool) -> list[Ref]:
     return refs
 
 
-def _weighed(command: Any, some: Sequence[bytes], headers: Headers, bounds: Bounds, more: int) -> Command:
-    """Return a command whose sizes include the values that its bodies name, and `more` bytes."""
+def _weighed(command: Any, all_bodies: Sequence[bytes], headers: Headers, bounds: Bounds, extra_bytes: int) -> Command:
+    """Return a command whose sizes include the values that its bodies name, and `extra_bytes` bytes."""
     if isinstance(command, cmd.Call | cmd.Replace | cmd.Rerun):
         return command._replace(
-            append=tuple(_weighed(cmd.AppendMessages(*command.append), some, headers, bounds, more))
+            append=tuple(_weighed(cmd.AppendMessages(*command.append), all_bodies, headers, bounds, extra_bytes))
         )
+
     if isinstance(command, cmd.AppendMessages | cmd.AddSchedule):
         queue = bounds.state.queues.get(command.queue)
-        largest = max(map(inline_size, some))
-        if queue is not None and largest > (most := queue.options.max_message or largest):
+        largest = max(map(inline_size, all_bodies))
+        if queue is not None and largest > (size_max := queue.options.max_message or largest):
             raise TooLarge(
-                f"a body has {largest} bytes, {queue.name} takes at most {most}",
+                f"a body has {largest} bytes, {queue.name} takes at most {size_max}",
                 "send smaller ones, or raise max_message of the queue",
             )
-        return command._replace(size=command.size + _added(some) + more, kinds=_kinds(command.kinds, some, bounds))
+        return command._replace(
+            size=command.size + _added(all_bodies) + extra_bytes, kinds=_kinds(command.kinds, all_bodies, bounds)
+        )
+
     if isinstance(command, cmd.Complete):
-        return command._replace(size=command.size + _added(some[: sum([count for _, count in command.ranges])]))
+        return command._replace(size=command.size + _added(all_bodies[: sum([count for _, count in command.ranges])]))
+
     if isinstance(command, cmd.Restore):
         messages = []
-        at = 0
-        for it in command.messages:
-            own = some[at : at + it.count]
-            at = at + it.count
-            messages.append(it._replace(size=it.size + _added(own), kinds=_kinds(it.kinds, own, bounds)))
+        position = 0
+        for batch in command.messages:
+            batch_bodies = all_bodies[position : position + batch.count]
+            position = position + batch.count
+            messages.append(
+                batch._replace(size=batch.size + _added(batch_bodies), kinds=_kinds(batch.kinds, batch_bodies, bounds))
+            )
         return command._replace(messages=tuple(messages))
+
     unchanged: Command = command
     return unchanged
 
 
-def _added(some: Sequence[bytes]) -> int:
-    return sum([inline_size(body) - len(body) for body in some])
+def _added(stub_bodies: Sequence[bytes]) -> int:
+    return sum([inline_size(body) - len(body) for body in stub_bodies])
 
 
-def _kinds(kinds: JobKinds, some: Sequence[bytes], bounds: Bounds) -> JobKinds:
+def _kinds(kinds: JobKinds, job_bodies: Sequence[bytes], bounds: Bounds) -> JobKinds:
     """Mark the kinds of the jobs that have no inline form, so that older pools leave them alone."""
-    are_large = [inline_size(body) > bounds.max_message for body in some]
+    are_large = [inline_size(body) > bounds.max_message for body in job_bodies]
     if not any(are_large) or kinds == ():
         return kinds
-    each = kinds if isinstance(kinds, tuple) else (kinds,) * len(some)
-    marked = tuple([marked_large(kind) if is_large else kind for kind, is_large in zip(each, are_large, strict=True)])
+    kind_per_job = kinds if isinstance(kinds, tuple) else (kinds,) * len(job_bodies)
+    marked = tuple(
+        [marked_large(kind) if is_large else kind for kind, is_large in zip(kind_per_job, are_large, strict=True)]
+    )
     return marked if len(marked) > 1 else marked[0]

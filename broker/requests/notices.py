@@ -32,30 +32,38 @@ def watch(state: State, args: Args, user: int, destinations: Collection[str]) ->
     check_protocol(state, "sends notices", TASKS_PROTOCOL)
     queue = job_queue(state, args["queue"])
     jobs = args.get("jobs")
-    to = args["to"]
+    destination = args["to"]
     prefix = f"{WATCHES}{user if jobs else 'queues'}/"  # Anyone who manages a queue may remove the queue's watch.
-    key = f"{prefix}{to}/{hashlib.sha256(packb([queue.id, jobs])).hexdigest()[:32]}"
+    key = f"{prefix}{destination}/{hashlib.sha256(packb([queue.id, jobs])).hexdigest()[:32]}"
     table = state.tables.get(NOTICES)
+
     if args["off"]:
         if table is None or table.stored(key) is None:
             raise NotFound(
-                f"{to} is not waiting for notices about {'these jobs' if jobs else queue.name}",
+                f"{destination} is not waiting for notices about {'these jobs' if jobs else queue.name}",
                 "give the same names as before; once the jobs have ended, their notice can no longer be stopped",
             )
         return Proposal(cmd.SetWatch(key, False), NO_PAYLOAD)
-    check_destination(to, destinations)
+
+    check_destination(destination, destinations)
     if jobs and len(jobs) > RANGES_MAX:
         raise TooLarge(f"jobs has {len(jobs)} ranges", f"give at most {RANGES_MAX}")
     if jobs and (end := max(map(sum, jobs))) > queue.next:
         raise NotFound(f"job {queue.name}/{end - 1} does not exist", "submit the jobs first")
     if table is not None and table.stored(key) is None:
-        own = sum(1 for _ in islice(table.scan(prefix, ""), USER_WATCHES_MAX))
-        if own >= USER_WATCHES_MAX or table.rows >= ROWS_MAX:
+        watch_count = sum(1 for _ in islice(table.scan(prefix, ""), USER_WATCHES_MAX))
+        if watch_count >= USER_WATCHES_MAX or table.rows >= ROWS_MAX:
             raise LimitReached(
-                f"{own if own >= USER_WATCHES_MAX else table.rows} notices are still pending",
+                f"{watch_count if watch_count >= USER_WATCHES_MAX else table.rows} notices are still pending",
                 "ask for one notice about a whole range of jobs, and look at `penstock job notify --list`",
             )
-    value: dict[str, Any] = {"queue": queue.name, "id": queue.id, "to": to, "asked_ms": state.clock.at(state.stamp_ms)}
+
+    value: dict[str, Any] = {
+        "queue": queue.name,
+        "id": queue.id,
+        "to": destination,
+        "asked_ms": state.clock.at(state.stamp_ms),
+    }
     value |= {"jobs": jobs} if jobs else {"dead": queue.groups[""].dead}
     return Proposal(cmd.SetWatch(key, True), pack_payload([packb(value)]))
 
@@ -70,13 +78,14 @@ def listed(
     items: list[dict[str, Any]] = []
     work_max = state.work + LIST_WORK
     table = state.tables.get(NOTICES)
-    sees_all = caller is None or SEE in caller.on("*")
+    may_see_all = caller is None or SEE in caller.on("*")
+
     for key, row in () if table is None else table.scan("", after):
         state.work += 8 + len(row.value) // 32
         item = None
         if key.startswith(WATCHES):
-            item = _watch_item(state, key, unpackb(row.value), None if sees_all else caller)
-        elif key.startswith(OUTBOX) and sees_all:
+            item = _watch_item(state, key, unpackb(row.value), None if may_see_all else caller)
+        elif key.startswith(OUTBOX) and may_see_all:
             item = _notice_item(state, unpackb(row.value), now_ms)
         if item is not None:
             if item["to"] not in destinations:
@@ -92,17 +101,17 @@ def _watch_item(state: State, key: str, value: Args, caller: Caller | None) -> d
     if caller is not None and only_of(caller, value["queue"]) is not None and owner != str(caller.user):
         return None
     user = state.access.users.get(int(owner)) if owner.isdecimal() else None
-    about = {name: value.get(name) for name in ("to", "queue", "jobs")}
-    return about | {"user": user and user.name, "since_ms": value["asked_ms"], "problem": None}
+    fields = {name: value.get(name) for name in ("to", "queue", "jobs")}
+    return fields | {"user": user and user.name, "since_ms": value["asked_ms"], "problem": None}
 
 
 def _notice_item(state: State, value: list[Any], now_ms: int) -> dict[str, Any]:
-    id, to, subject, _, written_s = value
-    tried = state.tables[NOTICES].stored(TRIED + id)
+    id, destination, subject, _, written_s = value
+    attempts_row = state.tables[NOTICES].stored(TRIED + id)
     since_ms = round(1000 * written_s)
-    errors = {} if tried is None else unpackb(tried.value)
-    problem = "; ".join(f"{who}: {error}" if who else error for who, error in errors.items() if error)
+    errors = {} if attempts_row is None else unpackb(attempts_row.value)
+    problem = "; ".join(f"{recipient}: {error}" if recipient else error for recipient, error in errors.items() if error)
     state.work += len(problem) // 32
     if not problem and state.clock.at(now_ms) > since_ms + LATE_MS:
         problem = "the sender is behind or is not running; see the broker's log"
-    return {"to": to, "subject": subject, "since_ms": since_ms, "problem": problem or None}
+    return {"to": destination, "subject": subject, "since_ms": since_ms, "problem": problem or None}

@@ -95,40 +95,42 @@ class Overview:
             self._history = f"{self._random.getrandbits(64):x}"
             state.unseen_queues = set(state.queues.ids())
         self._asked_ms = now_ms
-        history = self._history if caller is None else f"{self._history}-{caller.fingerprint()}"
-        seen = self._version_of(args["after"], history)
-        until = args["until"] if seen else 0
+
+        cache_id = self._history if caller is None else f"{self._history}-{caller.fingerprint()}"
+        client_version = self._version_of(args["after"], cache_id)
+        until = args["until"] if client_version else 0
         if not 0 < until <= self._looked + len(self._to_look):
             until = self._begin_refresh(now_ms)
         self._look(until, now_ms)
-        changed = self._changed_after(seen)
+
+        changed = self._changed_after(client_version)
         page = changed[: args["limit"]]
-        is_all = len(page) == len(changed)
+        is_last_page = len(page) == len(changed)
         return {
             "items": [row.figures for row in page if caller is None or SEE in caller.on(row.figures[0])],
-            "next": f"{history}.{self._version if is_all else page[-1].version}",
+            "next": f"{cache_id}.{self._version if is_last_page else page[-1].version}",
             "until": until,
-            "more": not is_all or self._looked < until,
-            "reset": not seen,
+            "more": not is_last_page or self._looked < until,
+            "reset": not client_version,
             "now_ms": state.clock.at(now_ms),
         }
 
-    def _version_of(self, after: str, history: str) -> int:
+    def _version_of(self, after: str, cache_id: str) -> int:
         """Return the version up to which the client with cursor `after` is up to date, or 0 if it must start over."""
-        known, dot, version = after.rpartition(".")
+        cursor_cache_id, dot, version = after.rpartition(".")
         if after and not (dot and version.isdecimal()):
             raise InvalidArgument(f"after is {shown(after)}", "give `next` of the answer before, or leave it out")
-        return int(version) if known == history and self._floor <= int(version) <= self._version else 0
+        return int(version) if cursor_cache_id == cache_id and self._floor <= int(version) <= self._version else 0
 
     def _changed_after(self, version: int) -> list[_Row]:
-        found = []
+        rows = []
         for row in reversed(self._rows.values()):
             if row.version <= version:
                 break
-            found.append(row)
-        self._state.work += len(found) >> 3
-        found.reverse()
-        return found
+            rows.append(row)
+        self._state.work += len(rows) >> 3
+        rows.reverse()
+        return rows
 
     # -- refreshing rows ---------------------------------------------------------------------------------------------
 
@@ -143,6 +145,7 @@ class Overview:
         state.unseen_queues = set()
         self._list(touched or ())
         self._list([id for id, due_ms in self._due_ms.items() if due_ms <= now_ms])
+
         # A clock change affects messages that wait for a wall-clock time.
         if state.clock.offset_ms != self._clock_offset_ms:
             self._clock_offset_ms = state.clock.offset_ms
@@ -151,9 +154,9 @@ class Overview:
         return self._looked + len(self._to_look)
 
     def _list(self, ids: Iterable[int]) -> None:
-        fresh = [id for id in ids if id not in self._listed]
-        self._to_look += fresh
-        self._listed.update(fresh)
+        new_ids = [id for id in ids if id not in self._listed]
+        self._to_look += new_ids
+        self._listed.update(new_ids)
 
     def _look(self, until: int, now_ms: int) -> None:
         work = 0
@@ -171,9 +174,11 @@ class Overview:
         if queue_id in queues.idle:
             self._renew(queue_id, stored_figures(self._state, queue_id))
             return STORED_WORK
+
         queue = queues.loaded.get(queue_id)
         if queue is None or queue.deleted:
             return self._remove(queue_id, now_ms)
+
         self._renew(queue_id, figures_of(queue, now_ms))
         for pending in [group.pending for group in queue.groups.values() if group.pending.total]:
             if pending.delayed and (due_ms := pending.next_due_ms(now_ms)) is not None:
@@ -191,21 +196,22 @@ class Overview:
         row = self._rows.get(queue_id)
         if row is None or len(row.figures) == 1:
             return 1
+
         name = row.figures[0]
         self._renew(queue_id, (name,))
         self._gone += 1
         if self._gone > GONE_MAX:
             self._forget_gone()
-        later = self._state.queues.named.get(name)
+        successor = self._state.queues.named.get(name)
         # A new queue has the same name. Report it after the deletion, or clients would remove the new queue from their
         # copy.
-        if later is not None:
-            self._rows.pop(later.id, None)
-            return self._look_at(later.id, now_ms)
+        if successor is not None:
+            self._rows.pop(successor.id, None)
+            return self._look_at(successor.id, now_ms)
         return 1
 
     def _forget_gone(self) -> None:
-        gone = [queue_id for queue_id, row in self._rows.items() if len(row.figures) == 1]
-        for queue_id in gone[: len(gone) // 2]:
+        deleted_ids = [queue_id for queue_id, row in self._rows.items() if len(row.figures) == 1]
+        for queue_id in deleted_ids[: len(deleted_ids) // 2]:
             self._floor = self._rows.pop(queue_id).version
-        self._gone -= len(gone) // 2
+        self._gone -= len(deleted_ids) // 2

@@ -68,16 +68,21 @@ class PayloadReader:
         entry = self._raft.log.recent(index)
         if entry is not None:
             return entry.payload
-        kept = self._kept.get(index)
-        if kept is not None:
-            return kept
+        cached = self._kept.get(index)
+        if cached is not None:
+            return cached
+
         if index in self.large:
             payload, _ = self.large.pop(index)
         else:
             payload = self._stored(index)
             self.state.work += 1 + len(payload) // BYTES_OF_WORK
+
         if len(payload) > KEPT_BYTES // 2:
-            while self.large and len(payload) + sum([len(it) for it, _ in self.large.values()]) > LARGE_BYTES:
+            while (
+                self.large
+                and len(payload) + sum([len(other_payload) for other_payload, _ in self.large.values()]) > LARGE_BYTES
+            ):
                 del self.large[next(iter(self.large))]
             self.large[index] = payload, None
         else:
@@ -122,15 +127,15 @@ class PayloadReader:
 
         The result is cached, because the messages of a large batch may be delivered one at a time.
         """
-        found = self._bounds.get(index)
-        if found is None:
+        bounds = self._bounds.get(index)
+        if bounds is None:
             if self._weight > WEIGHT_MAX:
                 self._bounds = {}
                 self._weight = 0
-            self._bounds[index] = found = bounds_of(payload)
-            self._weight += found.weight + ENTRY_WEIGHT
-            self.state.work += found.weight // 16
-        return found
+            self._bounds[index] = bounds = bounds_of(payload)
+            self._weight += bounds.weight + ENTRY_WEIGHT
+            self.state.work += bounds.weight // 16
+        return bounds
 
     def known_bounds(self, index: int) -> Bounds | None:
         """Return the message boundaries in an entry's payload if they are cached."""
@@ -143,12 +148,12 @@ class PayloadReader:
         if (bounds := self._bounds.pop(index, None)) is not None:
             self._weight -= bounds.weight + ENTRY_WEIGHT
 
-    def has_body(self, index: int, at: int) -> bool:
-        """Return whether an entry still has the body at position `at`. Thinning drops those of finished messages."""
+    def has_body(self, index: int, position: int) -> bool:
+        """Return whether an entry still has the body at `position`. Thinning drops those of finished messages."""
         if index > self._raft.log.floor:
             return True
         payload = self(index)
-        return payload[self.bounds(index, payload).bodies[at]] != NIL[0]
+        return payload[self.bounds(index, payload).bodies[position]] != NIL[0]
 
     def messages(self, index: int, start: int, count: int) -> tuple[list[bytes], Headers]:
         """Return `count` bodies and their headers from a log entry, without unpacking its other messages."""
@@ -160,18 +165,20 @@ class PayloadReader:
         value = self.state.values.get(id)
         if value is None or value.stored < value.size:
             raise missing(id)
-        found = list[bytes]()
+
+        chunks = list[bytes]()
         end = min(start + count, value.size)
         for stop, index in self.state.values.parts_after(id, start):
             entry = self._raft.log.recent(index)  # A part is read once, so it must not displace the cached payloads.
             (part,), _ = unpack_payload(self._stored(index) if entry is None else entry.payload)
             first = stop - len(part)
-            found.append(part[max(0, start - first) : end - first])
+            chunks.append(part[max(0, start - first) : end - first])
             if stop >= end:
                 break
-        if not found and start < end and self.read_file is not None and id.startswith(f"{FILES}/"):
-            found.append(self.read_file(name_of(id), start, end - start))
-        if len(data := b"".join(found)) < end - start:
+
+        if not chunks and start < end and self.read_file is not None and id.startswith(f"{FILES}/"):
+            chunks.append(self.read_file(name_of(id), start, end - start))
+        if len(data := b"".join(chunks)) < end - start:
             raise missing(id)
         self.state.work += 4 * len(data) // BYTES_OF_WORK
         return value.size, data
@@ -183,19 +190,24 @@ class PayloadReader:
         """
         if inline_max == 0 or not self.state.values.count or MARK not in payload:
             return payload
-        most = min(self.max_message, inline_max or self.max_message)
+
+        size_max = min(self.max_message, inline_max or self.max_message)
         # Only the values of an entry were checked. Anybody can put a stub into an error, for example.
-        held = {id for index in entry_indexes for id in self.state.values.held_by(index).ids}
+        checked_ids = {id for index in entry_indexes for id in self.state.values.held_by(index).ids}
         (bodies, headers) = unpack_payload(payload)
-        left = most + DELIVERY_BYTES
-        for at, body in enumerate(bodies):
-            if is_stub(body) and len(body) != (size := inline_size(body)) <= min(most, left):
+        remaining_bytes = size_max + DELIVERY_BYTES
+
+        for index, body in enumerate(bodies):
+            if is_stub(body) and len(body) != (size := inline_size(body)) <= min(size_max, remaining_bytes):
                 pieces = pieces_of(body)
-                left = left - size
+                remaining_bytes = remaining_bytes - size
                 with suppress(NotFound):
-                    if held.issuperset([ref.id for ref in refs_in(pieces)]):
-                        parts = [self.value(it.id, 0, it.size)[1] if isinstance(it, Ref) else it for it in pieces]
-                        bodies[at] = b"".join(parts)
+                    if checked_ids.issuperset([ref.id for ref in refs_in(pieces)]):
+                        parts = [
+                            self.value(piece.id, 0, piece.size)[1] if isinstance(piece, Ref) else piece
+                            for piece in pieces
+                        ]
+                        bodies[index] = b"".join(parts)
         return pack_payload(bodies, headers)
 
 
@@ -220,18 +232,20 @@ def delivery(
     # only once.
     raws: dict[int, bytes] = {}
     offset_ms = payloads.state.clock.offset_ms
-    left = DELIVERY_BYTES
-    left_to_read = READ_BYTES
+    remaining_bytes = DELIVERY_BYTES
+    readable_bytes = READ_BYTES
+
     for extent, (start, end, attempt, failures) in pieces:
-        place = extent.start + start - extent.first
+        body_index = extent.start + start - extent.first
         entry_index = extent.entry_index
         total = extent.total
         raw = raws.get(entry_index)
         if raw is None:
-            if left_to_read <= 0:
+            if readable_bytes <= 0:
                 break
             raw = raws[entry_index] = payloads(entry_index)
-            left_to_read -= len(raw)
+            readable_bytes -= len(raw)
+
         extra = extent.extra_headers
         if extra is not None and is_leased and (scheduled := payloads.read_scheduled(extent)):
             extra = {**extra, ZONE: scheduled.zone}
@@ -239,48 +253,53 @@ def delivery(
             for name, header in (("tenant", TENANT), (INCARNATIONS, PARENT_QUEUES)):
                 if name in extent.properties:
                     extra = {**(extra or {}), header: extent.properties[name]}
-        cut = end - start < total or extra is not None or len(raw) > left
-        bounds = payloads.bounds(entry_index, raw) if cut else None
+
+        must_cut = end - start < total or extra is not None or len(raw) > remaining_bytes
+        bounds = payloads.bounds(entry_index, raw) if must_cut else None
         count = end - start
         # The size of the messages includes their large values. Without any, the payload is smaller if it was thinned.
         if extent.size > len(raw) and payloads.state.values.held_by(entry_index).ids:
-            if ranges and extent.size * count > left * extent.count:
+            if ranges and extent.size * count > remaining_bytes * extent.count:
                 break
-            left -= extent.size * count // extent.count
+            remaining_bytes -= extent.size * count // extent.count
+
         if bounds is not None:
             # The size of the headers that the broker adds to each message, in bytes.
-            added = 0 if extra is None else len(packb(extra))
-            count = _fitting(bounds, place, count, left, added) or (0 if ranges else 1)
+            added_bytes = 0 if extra is None else len(packb(extra))
+            count = _fitting(bounds, body_index, count, remaining_bytes, added_bytes) or (0 if ranges else 1)
             if not count:
                 break
-            left -= bounds.size(place, place + count) + added * count
+            remaining_bytes -= bounds.size(body_index, body_index + count) + added_bytes * count
         else:
-            left -= len(raw)
+            remaining_bytes -= len(raw)
+
         ranges.append([start, count, attempt, extent.stamp_ms + offset_ms, failures])
         if extent.extra_headers is None or extra is None:
-            parts.append(Part(raw, place, place + count, extent.plain, bounds, extra))
+            parts.append(Part(raw, body_index, body_index + count, extent.plain, bounds, extra))
         else:
-            for at in range(count):  # Each dead letter gets its own headers, which say where it came from.
-                headers = headers_at(extra, start + at - extent.first)
-                parts.append(Part(raw, place + at, place + at + 1, extent.plain, bounds, headers))
+            for index in range(count):  # Each dead letter gets its own headers, which say where it came from.
+                headers = headers_at(extra, start + index - extent.first)
+                parts.append(Part(raw, body_index + index, body_index + index + 1, extent.plain, bounds, headers))
         if count < end - start:
             break
     return ranges, payloads.inlined(join_payload(parts), raws, inline_max) if parts else None
 
 
-def _fitting(bounds: Bounds, place: int, count: int, size_max: int, added: int) -> int:
-    """Return how many of the `count` messages from index `place` on fit into `size_max` bytes.
+def _fitting(bounds: Bounds, start: int, count: int, size_max: int, added_bytes: int) -> int:
+    """Return how many of the `count` messages from index `start` on fit into `size_max` bytes.
 
-    Each message counts with `added` extra bytes.
+    Each message counts with `added_bytes` extra bytes.
     """
-    if bounds.size(place, place + count) + added * count <= size_max:
+    if bounds.size(start, start + count) + added_bytes * count <= size_max:
         return count
-    return bisect_right(range(1, count + 1), size_max, key=lambda some: bounds.size(place, place + some) + added * some)
+    return bisect_right(
+        range(1, count + 1), size_max, key=lambda number: bounds.size(start, start + number) + added_bytes * number
+    )
 
 
 def left_out(pieces: list[Piece], ranges: list[list[int]]) -> list[tuple[int, int]]:
     """Return the messages that `delivery` omitted, as (first, count). `ranges` is what `delivery` returned."""
     first, count, *_ = ranges[-1]
     end = pieces[len(ranges) - 1][1].end
-    rest = [(first + count, end - first - count)] if first + count < end else []
-    return rest + [(span.first, span.end - span.first) for _, span in pieces[len(ranges) :]]
+    remainder = [(first + count, end - first - count)] if first + count < end else []
+    return remainder + [(span.first, span.end - span.first) for _, span in pieces[len(ranges) :]]

@@ -42,19 +42,21 @@ def list_queues(state: State, args: Args, now_ms: int, payload: PayloadReader, c
     kind = args.get("kind")
     if kind == TABLE:
         return _list_tables(state, args, caller)
+
     state.work += 2 * len(state.queues)
     names = sorted(
         name
         for name, queue in state.queues.named.items()
         if name > args["after"] and kind in (None, queue.kind) and (caller is None or SEE in caller.on(name))
     )
+
     items: list[dict[str, Any]] = []
-    groups = 0
+    group_count = 0
     for name in names[: args["limit"]]:
         # Also limit the total number of consumer groups in the reply, because statistics are computed for each one.
-        if items and groups + len(state.queues[name].groups) > ITEMS_MAX:
+        if items and group_count + len(state.queues[name].groups) > ITEMS_MAX:
             break
-        groups += len(state.queues[name].groups)
+        group_count += len(state.queues[name].groups)
         items.append(queue_info(state, state.queues[name], now_ms))
     return ReadResult({"items": items, "more": len(items) < len(names)})
 
@@ -69,6 +71,7 @@ def _list_tables(state: State, args: Args, caller: Caller | None) -> ReadResult:
 def describe(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
     if args["name"] in state.tables:
         return ReadResult(table_info(state.tables[args["name"]], state.clock))
+
     queue = state.queue(args["name"])
     group = state.group(queue, args["group"]).name if "group" in args else None
     info = queue_info(state, queue, now_ms, group) | {"id": queue.id}
@@ -76,9 +79,9 @@ def describe(state: State, args: Args, now_ms: int, payload: PayloadReader, call
         if queue.options.fair_by is not None:
             info |= tenants_info(state, queue, now_ms)
         if queue.options.ordered_by:
-            for each in queue.groups.values():
-                if each.keys is not None and each.is_jammed(state.protocol >= TASKS_PROTOCOL):
-                    info["blocking_key"] = each.keys.busiest()
+            for queue_group in queue.groups.values():
+                if queue_group.keys is not None and queue_group.is_jammed(state.protocol >= TASKS_PROTOCOL):
+                    info["blocking_key"] = queue_group.keys.busiest()
     return ReadResult(info | state.job_figures.of(queue.id).info() if queue.kind == QUEUE else info)
 
 
@@ -99,14 +102,15 @@ def describe_schedule(
     """Describe a schedule. The reply's payload is the job that the schedule creates."""
     schedule = schedule_of(state, args["name"])
     job = payload.inlined(payload(schedule.entry_index), [schedule.entry_index])
+
     is_owner = schedule.user == (NODE_USER if caller is None else caller.user)
-    for_gaps: dict[str, Any] = {"now_ms": state.clock.at(now_ms), "is_owner": is_owner}
+    gap_fields: dict[str, Any] = {"now_ms": state.clock.at(now_ms), "is_owner": is_owner}
     if may_have_acked_jobs(state, schedule):
-        for_gaps["acked"] = True
+        gap_fields["acked"] = True
     former_queue = find_former_queue(state, schedule)
     if former_queue is not None and (caller is None or SEE in caller.on(former_queue)):
-        for_gaps["former_queue"] = former_queue
-    return ReadResult(schedule.info(state.clock, state.access) | for_gaps, job)
+        gap_fields["former_queue"] = former_queue
+    return ReadResult(schedule.info(state.clock, state.access) | gap_fields, job)
 
 
 def peek(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
@@ -114,22 +118,22 @@ def peek(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: 
     group = state.group(queue, args["group"])
     skip = args["skip"]
     limit = args["limit"]
-    found = group.peek(queue.extents, queue.next, now_ms, skip + limit)
-    state.work += RANGE_WORK * len(found)
-    pieces = _without_first(found, skip)
+    peeked = group.peek(queue.extents, queue.next, now_ms, skip + limit)
+    state.work += RANGE_WORK * len(peeked)
+    pieces = _without_first(peeked, skip)
     ranges, raw = delivery(pieces, payload)
     return ReadResult({"lease": None, "ranges": ranges, "more": bool(pieces and left_out(pieces, ranges))}, raw)
 
 
 def _without_first(pieces: list[Piece], count: int) -> list[Piece]:
     """Return the message ranges in `pieces` without the first `count` messages."""
-    rest: list[Piece] = []
+    remaining: list[Piece] = []
     for extent, span in pieces:
         first = min(span.end, span.first + count)
         count -= first - span.first
         if first < span.end:
-            rest.append((extent, span._replace(first=first)))
-    return rest
+            remaining.append((extent, span._replace(first=first)))
+    return remaining
 
 
 def with_first_offset(state: State, args: Args) -> dict[str, Any]:
@@ -149,69 +153,75 @@ def read(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: 
     topic = topic_of(state, args["topic"])
     limit = args["messages"]
     size_max = min(args["bytes"], ANSWER_BYTES)
-    first = at = start_offset(topic, OFFSET, args["offset"])
+
+    first = offset = start_offset(topic, OFFSET, args["offset"])
     pieces: list[Piece] = []
-    while at < topic.next and limit > 0 and size_max > 0 and len(pieces) < RANGES_MAX:
-        extent = topic.extents.at(at)
-        each = max(1, extent.size // extent.count)
-        end = at + min(extent.end - at, limit, max(size_max // each, 0 if pieces else 1))
-        if end == at:
+    while offset < topic.next and limit > 0 and size_max > 0 and len(pieces) < RANGES_MAX:
+        extent = topic.extents.at(offset)
+        average_size = max(1, extent.size // extent.count)
+        end = offset + min(extent.end - offset, limit, max(size_max // average_size, 0 if pieces else 1))
+        if end == offset:
             break
-        pieces.append((extent, Span(at, end, 0, 0)))
-        limit -= end - at
-        size_max -= (end - at) * each
-        at = end
+        pieces.append((extent, Span(offset, end, 0, 0)))
+        limit -= end - offset
+        size_max -= (end - offset) * average_size
+        offset = end
+
     if not pieces:
         return None
     ranges, raw = delivery(pieces, payload)
-    # The offset after the last message returned. It is less than `at` if the messages were larger than estimated.
+    # The offset after the last message returned. It is less than `offset` if the messages were larger than estimated.
     end = ranges[-1][0] + ranges[-1][1]
     return ReadResult({"lease": None, "ranges": ranges, "first": first, "next": end, "end": topic.next}, raw)
 
 
 def job_status_runs(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
     jobs = Jobs(state, job_queue(state, args["queue"]), now_ms)
-    at = args["offset"]
-    found: list[list[Any]] = []
+    end = args["offset"]
+    runs: list[list[Any]] = []
     work_max = state.work + job_search.SEARCH_WORK
-    for first, at, status, ms in status_runs(jobs, at, at + args["count"], args["times"]):  # noqa: B020  # behind the last
-        if found and found[-1][2:] == [status, ms]:
-            found[-1][1] += at - first
+    for first, end, status, time_ms in status_runs(jobs, end, end + args["count"], args["times"]):  # noqa: B020  # behind the last
+        if runs and runs[-1][2:] == [status, time_ms]:
+            runs[-1][1] += end - first
         else:
-            found.append([first, at - first, status, ms])
+            runs.append([first, end - first, status, time_ms])
         if state.work >= work_max:
             break
-    return ReadResult({"courses": found, "next": at})
+    return ReadResult({"courses": runs, "next": end})
 
 
 def job_parts(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
     jobs = Jobs(state, job_queue(state, args["queue"]), now_ms)
-    at = args["offset"]
-    size = args["blocks"] * BLOCK
-    end = min(at + args["count"], jobs.queue.next)
+    offset = args["offset"]
+    part_size = args["blocks"] * BLOCK
+    end = min(offset + args["count"], jobs.queue.next)
     work_max = state.work + job_search.SEARCH_WORK
-    found: list[tuple[int, int, Counter[str]]] = []
-    while at < end and state.work < work_max:
-        stop = min(end, (at // BLOCK + 1) * BLOCK)
+
+    parts: list[tuple[int, int, Counter[str]]] = []
+    while offset < end and state.work < work_max:
+        stop = min(end, (offset // BLOCK + 1) * BLOCK)
         counts = Counter[str]()
-        if stop - at == BLOCK:
-            counts = counts_of_block(jobs, at // BLOCK)
+        if stop - offset == BLOCK:
+            counts = counts_of_block(jobs, offset // BLOCK)
         else:
-            for first, behind, status, _ in status_runs(jobs, at, stop, has_times=False):
-                counts[status] += behind - first
-        if found and at % size:
-            first, count, before = found.pop()
-            found.append((first, count + stop - at, before + counts))
+            for first, run_end, status, _ in status_runs(jobs, offset, stop, has_times=False):
+                counts[status] += run_end - first
+
+        if parts and offset % part_size:
+            first, count, earlier_counts = parts.pop()
+            parts.append((first, count + stop - offset, earlier_counts + counts))
         else:
-            found.append((at, stop - at, counts))
-        at = stop
-    return ReadResult({"parts": [[*part[:2], dict(part[2])] for part in found], "next": at if at < end else None})
+            parts.append((offset, stop - offset, counts))
+        offset = stop
+    return ReadResult(
+        {"parts": [[*part[:2], dict(part[2])] for part in parts], "next": offset if offset < end else None}
+    )
 
 
 def job_errors(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
     queue = job_queue(state, args["queue"])
-    found, after = errors_of(state, queue, args["after"], only_of(caller, queue.name), job_search.SEARCH_WORK)
-    return ReadResult({"errors": [*found.items()], "next": after})
+    errors, after = errors_of(state, queue, args["after"], only_of(caller, queue.name), job_search.SEARCH_WORK)
+    return ReadResult({"errors": [*errors.items()], "next": after})
 
 
 # The type of a handler for a read request that may wait. It returns None while it has nothing to report.

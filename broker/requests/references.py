@@ -26,7 +26,7 @@ def take_incarnations(state: State, request: Request, caller: Caller | None) -> 
     Returns the fields to add to the reply to a read, which tell a client the incarnation that it has left open.
     """
     pairs = request.args.pop(INCARNATIONS)
-    asked = NOTHING
+    reply_fields = NOTHING
     if not INCARNATIONS_KIND.fits(pairs):
         raise INCARNATIONS_KIND.wrong(pairs, INCARNATIONS)
     for name, incarnation in pairs:
@@ -35,8 +35,8 @@ def take_incarnations(state: State, request: Request, caller: Caller | None) -> 
         if incarnation is not None:
             check_incarnation(state, request.op, name, incarnation)
         elif (queue := state.queues.get(name)) is not None:
-            asked = {INCARNATION: queue.incarnation}
-    return asked
+            reply_fields = {INCARNATION: queue.incarnation}
+    return reply_fields
 
 
 def check_incarnation(state: State, op: str, name: str, incarnation: str) -> None:
@@ -48,13 +48,15 @@ def check_incarnation(state: State, op: str, name: str, incarnation: str) -> Non
 def mark_deleted(state: State, command: cmd.Command, answer: Answer, first_ms: int) -> Answer:
     """Add to a repeated reply the name of a queue that was deleted after the first request at `first_ms`."""
     if type(command) is cmd.AppendMessages:
-        gone = [] if state.queues.find(command.queue, answer.body.get(INCARNATION, "")) else [command.queue]
+        deleted_names = [] if state.queues.find(command.queue, answer.body.get(INCARNATION, "")) else [command.queue]
     elif type(command) is cmd.Transact:  # Its reply has no incarnations, but they end with the time of the creation.
         queues = {name: state.queues.get(name) for name, *_ in command.sends}
-        gone = [name for name, it in queues.items() if it is None or read_creation_ms(it.incarnation) > first_ms]
+        deleted_names = [
+            name for name, queue in queues.items() if queue is None or read_creation_ms(queue.incarnation) > first_ms
+        ]
     else:
         return answer
-    return Answer(answer.status, answer.body | {"deleted": gone[0]}) if gone else answer
+    return Answer(answer.status, answer.body | {"deleted": deleted_names[0]}) if deleted_names else answer
 
 
 def check_read_of_task(state: State, args: dict[str, Any]) -> None:
@@ -66,12 +68,13 @@ def check_read_of_task(state: State, args: dict[str, Any]) -> None:
     first = args["offset"]
     if queue is None or not state.children.may_have_orphans(queue):
         return
+
     end = first + args.get("count", 1)
     for lease in state.leases.values():
-        own = state.queues.of(lease)
-        if own.has_properties:
+        lease_queue = state.queues.of(lease)
+        if lease_queue.has_properties:
             for span in lease.spans:
-                for extent, _, _ in own.extents.between(span.first, span.end):
+                for extent, _, _ in lease_queue.extents.between(span.first, span.end):
                     state.work += 1
                     for (name, incarnation), ranges in parents_in(extent.properties).items():
                         if name == queue.name and any(start < end and first < stop for start, stop in ranges):

@@ -40,38 +40,46 @@ def rerun(args: Args, bounds: Bounds, payloads: PayloadReader) -> Proposal:
     check_protocol(state, "can run finished jobs again", TASKS_PROTOCOL)
     queue = job_queue(state, args["queue"])
     first = args["offset"]
+
     bodies: list[bytes] = []
     headers: list[dict[str, Any] | None] = []
-    shared: tuple[Any, Any] = None, None
+    shared_options: tuple[Any, Any] = None, None
     size = 0
     for message in _messages(state, queue, first, min(args["count"], bounds.max_batch), payloads):
         header = _changed(unpackb(message.headers, strict_map_key=False) or {}, args) if message else {}
-        own = message and message.properties, client_header(header, AFTER)
+        options = message and message.properties, client_header(header, AFTER)
         size += len(message.body) + len(message.headers) if message else 0
-        if message is None or (bodies and (own != shared or size > min(RERUN_BYTES, bounds.max_message // 2))):
+        if message is None or (
+            bodies and (options != shared_options or size > min(RERUN_BYTES, bounds.max_message // 2))
+        ):
             break
-        shared = own
+        shared_options = options
         bodies.append(message.body)
         headers.append(header or None)
+
     if not bodies:
         raise InvalidArgument(
             f"the arguments of job {queue.name}/{first} were not kept, so it cannot run again",
             f"submit it again; for future jobs, `penstock queue configure {queue.name} --max-kept-arguments 1MiB` "
             "keeps larger arguments, unless the queue has a result queue",
         )
-    asked = {"queue": queue.name, "count": len(bodies), **(shared[0] or {})}
-    if shared[1]:
-        for name in state.queues.deleted_parents(*shared) or _younger_queues(state, queue, first, shared[1]):
+
+    append_args = {"queue": queue.name, "count": len(bodies), **(shared_options[0] or {})}
+    if shared_options[1]:
+        for name in state.queues.deleted_parents(*shared_options) or _younger_queues(
+            state, queue, first, shared_options[1]
+        ):
             raise NotFound(
                 f"job {queue.name}/{first} cannot run again, because the queue {name} of its parents was deleted",
                 "submit the jobs again",
             )
-        asked["after"] = parents = list_latest_parents(state, shared[1])
+        append_args["after"] = parents = list_latest_parents(state, shared_options[1])
         headers = [{**(header or {}), AFTER: [*map(list, parents)]} for header in headers]
     else:
         for name in ("after", "on_failure"):  # A job that has replaced a running job has these without having parents.
-            asked.pop(name, None)
-    command, raw = append(asked, pack_payload(bodies, headers if any(headers) else None), bounds)
+            append_args.pop(name, None)
+
+    command, raw = append(append_args, pack_payload(bodies, headers if any(headers) else None), bounds)
     return Proposal(cmd.Rerun(tuple(command), first, args["fresh"]), raw)
 
 
@@ -81,7 +89,11 @@ def _younger_queues(state: State, queue: Queue, offset: int, parents: Any) -> li
     if outcome is None or outcome.submitted_ms < queue.created_ms:  # An imported job is older than all queues.
         return []
     queues = (state.queue(name) for name, _, _ in parents)
-    return [it.name for it in queues if not it.incarnation and it.created_ms > outcome.submitted_ms]
+    return [
+        parent_queue.name
+        for parent_queue in queues
+        if not parent_queue.incarnation and parent_queue.created_ms > outcome.submitted_ms
+    ]
 
 
 def _messages(state: State, queue: Queue, first: int, count: int, payloads: PayloadReader) -> Iterator[Message | None]:
@@ -91,19 +103,26 @@ def _messages(state: State, queue: Queue, first: int, count: int, payloads: Payl
         start = extent.start + letter.first - extent.first
         yield from stored_messages(payloads, extent.entry_index, start, 1, shared_properties(extent))
         return
+
     end = min(first + count, queue.submitters.run_at(first)[1] or queue.next)
-    end = next((start for start, _, it in queue.job_records.along(first, end) if it and it.again is not None), end)
+    end = next(
+        (start for start, _, record in queue.job_records.along(first, end) if record and record.again is not None), end
+    )
     has_schedule = is_scheduled(queue, first)
     for outcome in queue.outcomes.between(first, end):
         if outcome.first != first or outcome.status not in (JobStatus.DONE, JobStatus.CANCELLED):
             return
         state.work += outcome.count
-        due = _find_due_time(state, outcome, payloads)
+        due_property = _find_due_time(state, outcome, payloads)
         messages = (
             _read_scheduled_messages(queue, outcome, payloads) if has_schedule else kept_messages(outcome, payloads)
         )
         for message in messages:
-            yield message._replace(properties=(message.properties or {}) | due) if message and due else message
+            yield (
+                message._replace(properties=(message.properties or {}) | due_property)
+                if message and due_property
+                else message
+            )
         first += outcome.count
 
 
@@ -152,6 +171,8 @@ def _find_due_time(state: State, outcome: Outcome, payloads: PayloadReader) -> d
     """Return the property that keeps the due time of jobs that a parent's failure has cancelled."""
     if outcome.message is None or not outcome.reason.startswith(PARENT_FAILED):
         return {}
-    index, at, _ = outcome.message
-    found = [due_ms for bodies, due_ms in list_due_bodies(state, payloads.read_entry(index)) if at in bodies]
-    return {"due_ms": found[0]} if found else {}
+    index, body_index, _ = outcome.message
+    due_times = [
+        due_ms for bodies, due_ms in list_due_bodies(state, payloads.read_entry(index)) if body_index in bodies
+    ]
+    return {"due_ms": due_times[0]} if due_times else {}

@@ -48,27 +48,30 @@ def _put_parents_first(state: State, queue: Queue, letters: list[DeadLetters]) -
     """Yield the first job and the count of each run. A parent's retry may have died later than the child."""
     has_changed = cache(partial(_has_changed, state, queue))
     stale: dict[int, tuple[Range, ...] | None] = {}  # The parents of each dead job, if they are out of date.
-    for some in letters:
-        for extent, first, end in some.queue.extents.between(some.first, some.end):
+    for letter_range in letters:
+        for extent, first, end in letter_range.queue.extents.between(letter_range.first, letter_range.end):
             state.work += 1
-            kept = extent.properties or {}
-            origin = some.origin + first - some.first
-            parents = tuple(map(tuple, kept.get("after", ())))
-            is_stale = not state.queues.deleted_parents(kept) and any(has_changed(*it) for it in parents)
+            properties = extent.properties or {}
+            origin = letter_range.origin + first - letter_range.first
+            parents = tuple(map(tuple, properties.get("after", ())))
+            is_stale = not state.queues.deleted_parents(properties) and any(
+                has_changed(*parent_range) for parent_range in parents
+            )
             stale |= dict.fromkeys(range(origin, origin + end - first), parents if is_stale else None)
+
     ordered = sorted(stale)
-    moved = set[int]()
+    yielded = set[int]()
     examined = set[tuple[Range, ...] | None]([None])
-    for origin, own in stale.items():
-        for name, first, count in () if own in examined else _list_new_parents(state, own or ()):
-            among = ordered[bisect_left(ordered, first) : bisect_left(ordered, first + count)]
-            for parent in (it for it in among if name == queue.name and it not in moved):
-                moved.add(parent)
+    for origin, stale_parents in stale.items():
+        for name, first, count in () if stale_parents in examined else _list_new_parents(state, stale_parents or ()):
+            candidates = ordered[bisect_left(ordered, first) : bisect_left(ordered, first + count)]
+            for parent in (offset for offset in candidates if name == queue.name and offset not in yielded):
+                yielded.add(parent)
                 yield parent, 1, True
-        examined.add(own)
-        if origin not in moved:
-            moved.add(origin)
-            yield origin, 1, own is not None
+        examined.add(stale_parents)
+        if origin not in yielded:
+            yielded.add(origin)
+            yield origin, 1, stale_parents is not None
 
 
 def _list_new_parents(state: State, parents: tuple[Range, ...]) -> tuple[Range, ...]:
@@ -78,8 +81,8 @@ def _list_new_parents(state: State, parents: tuple[Range, ...]) -> tuple[Range, 
         return ()
 
 
-def _has_changed(state: State, own: Queue, name: str, first: int, count: int) -> bool:
+def _has_changed(state: State, queue: Queue, name: str, first: int, count: int) -> bool:
     if find_retried(state, [(name, first, count)]) is not None:
         return True
-    outcomes = own.outcomes.between(first, first + count) if name == own.name else ()
-    return any(it.status == JobStatus.DEAD for it in outcomes)
+    outcomes = queue.outcomes.between(first, first + count) if name == queue.name else ()
+    return any(outcome.status == JobStatus.DEAD for outcome in outcomes)

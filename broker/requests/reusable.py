@@ -43,6 +43,7 @@ def find_reusable(
         raise InvalidArgument(f"ids has {len(ids)} items", f"with reuse_ms, give at most {FOUND_MAX}")
     state.work += len(ids)
     offsets = [holder_of(state, queue, id) for id in ids]
+
     group = queue.groups[""]
     states: dict[int | None, str] = {}
     with_values = list[int]()
@@ -50,35 +51,41 @@ def find_reusable(
     since_ms = now_ms - age_ms
     work_max = state.work + WORK_MAX
     outcome = None
-    of_outcome = Stored.GONE
+    outcome_state = Stored.GONE
     with_inputs = list[int]()
-    for offset in sorted({at for at in offsets if at is not None}):  # Adjacent jobs usually share one outcome.
+
+    for offset in sorted(
+        {holder for holder in offsets if holder is not None}
+    ):  # Adjacent jobs usually share one outcome.
         if caller is not None and not is_of(queue, caller.user, offset):
             continue
         if not group.has_ended(offset):
             states[offset] = Stored.UNFINISHED
             terms.append(_terms_of(state, queue, offset, now_ms, payloads if state.work < work_max else None))
             continue
+
         if outcome is None or offset >= outcome.first + outcome.count:
             outcome = queue.outcomes.at(offset)
-            of_outcome = _state_of(outcome, since_ms)
+            outcome_state = _state_of(outcome, since_ms)
         if queue.outcomes.held.total and queue.outcomes.held.end_at(offset) is not None:
             states[offset] = Stored.GONE
             continue
-        states[offset] = of_outcome
-        if of_outcome == Stored.FAILED and (saved := left_by(queue, offset)) and saved.stamp_ms >= since_ms:
+        states[offset] = outcome_state
+
+        if outcome_state == Stored.FAILED and (saved := left_by(queue, offset)) and saved.stamp_ms >= since_ms:
             with_values.append(offset)
             with_inputs += [offset] * (INPUTS in saved.names)
-        if of_outcome == Stored.DONE and (record := queue.job_records.at(offset)) is not None:
+        if outcome_state == Stored.DONE and (record := queue.job_records.at(offset)) is not None:
             if record.again is not None:
                 states[offset] = Stored.RETRIED
             elif record.saved is not None and OTHER_CODE in record.saved.names:
                 states[offset] = Stored.OTHER_CODE
             if record.again is None and record.saved is not None and INPUTS in record.saved.names:
                 with_inputs.append(offset)
+
     return {
-        "offsets": [at if at in states else None for at in offsets],
-        "stored": [states.get(at, Stored.NOTHING) for at in offsets],
+        "offsets": [holder if holder in states else None for holder in offsets],
+        "stored": [states.get(holder, Stored.NOTHING) for holder in offsets],
         "inputs": with_inputs,
         **({"saved": with_values} if with_values else {}),
         **({"terms": terms} if terms else {}),
@@ -97,11 +104,17 @@ def _terms_of(state: State, queue: Queue, offset: int, now_ms: int, payloads: Pa
         (header,) = payloads.messages(extent.entry_index, extent.start + offset - extent.first, 1)[1] or [None]
         needs = client_header(header, NEEDS) or needs
         limit_ms = client_header(header, TIME_LIMIT) or 0
+
     item = group.pending.at(offset)
     wait_ms = state.clock.stamp_ms(item.due_ms) - now_ms if item and item.due_ms > 0 and not item.attempt else 0
-    own = extent.properties or {}
-    ttl_ms = own.get("expires_ms", extent.stamp_ms) - extent.stamp_ms
-    return [offset, [*needs, limit_ms, ttl_ms, own.get("max_failures", 0)], own.get("priority", 0), wait_ms]
+    properties = extent.properties or {}
+    ttl_ms = properties.get("expires_ms", extent.stamp_ms) - extent.stamp_ms
+    return [
+        offset,
+        [*needs, limit_ms, ttl_ms, properties.get("max_failures", 0)],
+        properties.get("priority", 0),
+        wait_ms,
+    ]
 
 
 def _state_of(outcome: Outcome | None, since_ms: int) -> Stored:

@@ -48,14 +48,16 @@ class ScheduleRunner:
         """Build the command for a `schedule_add` request. Raises InvalidArgument."""
         name = args["name"]
         timing = self._timing(args, now_ms)
-        for wrong in SINGLE:
-            if wrong in args:
+        for property_name in SINGLE:
+            if property_name in args:
                 raise InvalidArgument(
-                    f"{wrong} is for single jobs", "leave it out: the schedule says when its jobs run"
+                    f"{property_name} is for single jobs", "leave it out: the schedule says when its jobs run"
                 )
-        former = self.state.schedules.by_name.get(name)
-        if former is not None and former.timing[:3] == timing[:3] and "first_ms" not in args:
-            timing = timing._replace(first_ms=former.next_ms)  # Otherwise frequent edits would postpone it forever.
+
+        existing = self.state.schedules.by_name.get(name)
+        if existing is not None and existing.timing[:3] == timing[:3] and "first_ms" not in args:
+            timing = timing._replace(first_ms=existing.next_ms)  # Otherwise frequent edits would postpone it forever.
+
         job, raw = append({**args, "count": 1}, payload, bounds)
         assert isinstance(job, cmd.AppendMessages)
         command = cmd.AddSchedule(
@@ -130,6 +132,7 @@ class ScheduleRunner:
         if timing.cron is None:
             # Count intervals from the current due time, because a change of the wall clock may have shifted it.
             timing = timing._replace(first_ms=due_ms)
+
         run_ms: int | None = due_ms
         next_ms = self._next_ms(timing, due_ms)
         if schedule.missed == "all":

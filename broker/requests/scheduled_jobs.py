@@ -108,7 +108,7 @@ def find_former_queue(state: State, schedule: Schedule) -> str | None:
 class ScheduledJobs:
     """Finds the schedules and due times of one queue's jobs, for one request.
 
-    In all methods, `place` is where the job's message is, if it still has one.
+    In all methods, `location` is where the job's message is, if it still has one.
     """
 
     def __init__(self, queue: Queue, payloads: PayloadReader) -> None:
@@ -116,13 +116,13 @@ class ScheduledJobs:
         self._payloads = payloads
         self._kept = KeptOptions(payloads)
 
-    def find(self, offset: int, place: tuple[Extent, int] | None, outcome: Outcome | None) -> Scheduled | None:
+    def find(self, offset: int, location: tuple[Extent, int] | None, outcome: Outcome | None) -> Scheduled | None:
         """Return what is known about a job's schedule, or None if the job is not scheduled."""
         submitter = name_of(self._queue.submitters.run_at(offset)[0].submitter)
         if not submitter.startswith(SUBMITTER_PREFIX):
             return None
 
-        scheduled = self._read(offset, place, outcome)
+        scheduled = self._read(offset, location, outcome)
         if scheduled is not None and _name_submitter(scheduled.name) == submitter:
             return scheduled
 
@@ -130,9 +130,11 @@ class ScheduledJobs:
         is_of_this_queue = schedule is not None and schedule.queue == self._queue.name
         return Scheduled(schedule.name) if schedule and is_of_this_queue else None
 
-    def describe(self, offset: int, place: tuple[Extent, int] | None, outcome: Outcome | None) -> dict[str, Any] | None:
+    def describe(
+        self, offset: int, location: tuple[Extent, int] | None, outcome: Outcome | None
+    ) -> dict[str, Any] | None:
         """Return the field `scheduled` of a job in the reply to `jobs`, or None if the job is not scheduled."""
-        scheduled = self.find(offset, place, outcome)
+        scheduled = self.find(offset, location, outcome)
         if scheduled is None:
             return None
         schedule = self._payloads.state.schedules.by_name.get(scheduled.name)
@@ -141,12 +143,12 @@ class ScheduledJobs:
         is_of_owner = schedule is not None and user in (schedule.user, NODE_USER)
         return {"name": scheduled.name, "due_ms": scheduled.due_ms, "is_of_owner": is_of_owner}
 
-    def _read(self, offset: int, place: tuple[Extent, int] | None, outcome: Outcome | None) -> Scheduled | None:
-        if place is not None and (scheduled := self._payloads.read_scheduled(place[0])):
+    def _read(self, offset: int, location: tuple[Extent, int] | None, outcome: Outcome | None) -> Scheduled | None:
+        if location is not None and (scheduled := self._payloads.read_scheduled(location[0])):
             return scheduled
         if outcome is not None and (scheduled := self._read_cancelled(offset, outcome)):
             return scheduled
-        return parse_header(self._kept.find_header(SCHEDULED, offset, place, outcome))
+        return parse_header(self._kept.find_header(SCHEDULED, offset, location, outcome))
 
     def _read_cancelled(self, offset: int, outcome: Outcome) -> Scheduled | None:
         if outcome.status != JobStatus.CANCELLED:

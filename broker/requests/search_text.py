@@ -50,9 +50,9 @@ class SearchText:
             return self._text in body.lower()
 
     def _is_in_value(self, value: Any) -> bool:
-        left = [value]
-        while left:
-            match item := left.pop():
+        stack = [value]
+        while stack:
+            match item := stack.pop():
                 case bool():
                     pass
                 case int() | float() if item == self._number:
@@ -62,7 +62,7 @@ class SearchText:
                 case bytes() if self._text in item.lower():
                     return True
                 case dict():
-                    left += [*item, *item.values()]
+                    stack += [*item, *item.values()]
                 case list() | tuple():  # An extension type, such as a date, is a tuple that holds bytes.
-                    left += item[1:] if isinstance(item, tuple) else item
+                    stack += item[1:] if isinstance(item, tuple) else item
         return False

@@ -31,25 +31,25 @@ def job_runs(state: State, args: Args, now_ms: int, payload: PayloadReader, call
     `saved` lists the attempts that have saved their work, as (offset, attempt, microseconds until the last save).
     """
     jobs = Jobs(state, job_queue(state, args["queue"]), now_ms)
-    at = args["offset"]
+    end = args["offset"]
     work_max = state.work + WORK_MAX
-    found = []
+    rows = []
     saved = list[tuple[int, int, int]]()
-    for first, at, status, outcome, record in _parts(jobs, at, at + args["count"]):  # noqa: B020  # `at` is the end
-        found.append(_described(jobs, first, at, status, outcome, record))
+    for first, end, status, outcome, record in _parts(jobs, end, end + args["count"]):  # noqa: B020  # `end` is the end
+        rows.append(_described(jobs, first, end, status, outcome, record))
         saved += [(first, run.attempt, run.saved_us) for run in (record.runs if record else ()) if run.saved_us]
-        state.work += PART_WORK * (1 + len(found[-1][-1]))
+        state.work += PART_WORK * (1 + len(rows[-1][-1]))
         if state.work >= work_max:
             break
-    return ReadResult({"jobs": found, "saved": saved, "next": at, "now_ms": state.clock.at(now_ms)})
+    return ReadResult({"jobs": rows, "saved": saved, "next": end, "now_ms": state.clock.at(now_ms)})
 
 
 def _parts(jobs: Jobs, first: int, end: int) -> Iterator[tuple[int, int, str, Outcome | None, JobRecord | None]]:
-    known = min(end, jobs.queue.next)
-    while first < known:
-        stop = min(known, first + BLOCK)
-        for start, behind, status, outcome in stretches(jobs, first, stop):
-            for low, high, record in jobs.queue.job_records.along(start, behind):
+    existing_end = min(end, jobs.queue.next)
+    while first < existing_end:
+        stop = min(existing_end, first + BLOCK)
+        for start, stretch_end, status, outcome in stretches(jobs, first, stop):
+            for low, high, record in jobs.queue.job_records.along(start, stretch_end):
                 yield low, high, status, outcome, record
         first = stop
     if first < end:
@@ -64,8 +64,9 @@ def _described(
     attempts = attempts_of(jobs, first, end, outcome, record)
     submitted_ms = ended_ms = 0
     reason = ""
-    again = None
+    retry = None
     progress = None
+
     if outcome is not None:
         submitted_ms = outcome.submitted_ms
         ended_ms = outcome.stamp_ms
@@ -75,16 +76,18 @@ def _described(
             attempts.append(Attempt(outcome.attempt, outcome.owner, "failed" if status == "dead" else status, run))
     elif first < queue.next and not jobs.group.has_ended(first):
         submitted_ms = queue.extents.at(first).stamp_ms
+
     if record is not None:
         if record.failures and status in (JobStatus.DEAD, JobStatus.FAILED):
             reason = record.failures[-1].reason or reason
         if record.again is not None:
-            again = record.again[0] or queue.name, first + record.again[1]
+            retry = record.again[0] or queue.name, first + record.again[1]
         # Progress that an earlier attempt reported says nothing about this attempt.
         if record.progress is not None and record.start is not None and record.progress[2] >= record.start[1]:
             progress = record.progress[0]
+
     times = [stamp_ms and jobs.clock.at(stamp_ms) for stamp_ms in (submitted_ms, ended_ms)]
-    return [first, end - first, status, *times, reason[:REASON_LISTED_MAX], again, progress, attempts]
+    return [first, end - first, status, *times, reason[:REASON_LISTED_MAX], retry, progress, attempts]
 
 
 def pool_history(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
@@ -97,6 +100,7 @@ def pool_history(state: State, args: Args, now_ms: int, payload: PayloadReader, 
         queues = [name for name in period.queues if caller is None or SEE in caller.on(name)]
         if not queues or args.get("queue", queues[0]) not in queues:
             continue
+
         if len(items) == args["limit"]:
             return ReadResult({"items": items, "more": True})
         state.work += 1 + len(period.queues)
@@ -113,25 +117,27 @@ def job_arrays(state: State, args: Args, now_ms: int, payload: PayloadReader, ca
     work_max = state.work + WORK_MAX // 4
     lowest = queue.first_known()
     end = queue.next
-    found: list[dict[str, Any]] = []
-    while end > lowest and len(found) < args["limit"] and state.work < work_max:
+
+    arrays: list[dict[str, Any]] = []
+    while end > lowest and len(arrays) < args["limit"] and state.work < work_max:
         submitter = queue.submitters.run_at(end - 1)[0].submitter
         first = end
         while first > lowest and state.work < work_max and queue.submitters.run_at(first - 1)[0].submitter == submitter:
             first = max(lowest, queue.submitters.start_of_run(first - 1))
             state.work += 1
+
         end = _without_retries(jobs, first, end, work_max + WORK_MAX // 2)
         if end - first >= ARRAY_MIN and user in (None, user_of(submitter)):
             outcome = queue.outcomes.at(end - 1)
             if outcome is not None or not jobs.group.has_ended(end - 1):
                 stamp_ms = queue.extents.at(end - 1).stamp_ms if outcome is None else outcome.submitted_ms
-                found.append({
+                arrays.append({
                     "first": first, "count": end - first, "submitter": jobs.submitter(first),
                     "task": queue.submitters.run_at(first)[0].task, "submitted_ms": state.clock.at(stamp_ms),
                     "unfinished": jobs.group.unfinished_between(first, end),
                 })  # fmt: skip
         end = first
-    return ReadResult({"arrays": found})
+    return ReadResult({"arrays": arrays})
 
 
 def _without_retries(jobs: Jobs, first: int, end: int, work_max: int) -> int:

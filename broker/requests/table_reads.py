@@ -19,18 +19,18 @@ EXPIRED_MAX: Final = 10_000
 
 
 def get_rows(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
-    found: list[list[Any] | None] = []
+    infos: list[list[Any] | None] = []
     values: list[bytes] = []
     size = 0
     for name, key in args["rows"]:
         row = state.table(name).find(key, now_ms)
-        found.append(None if row is None else _info(state, row))
+        infos.append(None if row is None else _info(state, row))
         if row is not None:
             values.append(row.value)
             size += len(row.value)
             if size > ANSWER_BYTES and len(values) > 1:
                 raise TooLarge(f"these rows have more than {ANSWER_BYTES} bytes", "ask for fewer at once")
-    return ReadResult({"rows": found, "at": state.applied}, pack_payload(values))
+    return ReadResult({"rows": infos, "at": state.applied}, pack_payload(values))
 
 
 def _info(state: State, row: Row) -> list[Any]:
@@ -42,23 +42,25 @@ def scan_rows(state: State, args: Args, now_ms: int, payload: PayloadReader, cal
     table = state.table(args["table"])
     limit = args["limit"]
     rows = table.scan(args["prefix"], args["after"], args["reverse"], limit + 1)
+
     items: list[list[Any]] = []
     values: list[bytes] = []
     size = 0
-    more = False
-    expired = 0
+    has_more = False
+    expired_count = 0
     for key, row in rows:
         if row.is_over(now_ms):
-            expired += 1
-            if more := expired == EXPIRED_MAX:
+            expired_count += 1
+            if has_more := expired_count == EXPIRED_MAX:
                 break
             continue
         size += len(row.value)
-        if more := len(items) == limit or (bool(items) and size > ANSWER_BYTES):
+        if has_more := len(items) == limit or (bool(items) and size > ANSWER_BYTES):
             break
         items.append([key, *_info(state, row)])
         values.append(row.value)
-    body = {"items": items, "more": more, "at": state.applied}
+
+    body = {"items": items, "more": has_more, "at": state.applied}
     return ReadResult(body, None if args["keys_only"] else pack_payload(values))
 
 
@@ -71,30 +73,33 @@ def row_changes(
     changes = state.row_changes
     if not max(changes.floor(table.id), table.created) <= after <= state.applied:
         return ReadResult({"changes": [], "next": state.applied, "more": True, "reset": True}, pack_payload([]))
+
     items: list[list[Any]] = []
     values: list[bytes] = []
     size = 0
     next_index = state.applied
-    more = False
+    has_more = False
     changed = changes.after(table.id, after)
     state.work += len(changed)
+
     for key, index in changed:
         if not (key == args["key"] if "key" in args else key.startswith(args["prefix"])):
             continue
         # Keep the changes of one transaction together, because the client's cursor is a log index.
         if items and index != items[-1][1] and (len(items) >= args["limit"] or size > ANSWER_BYTES):
             next_index = items[-1][1]
-            more = True
+            has_more = True
             break
         row = table.find(key, now_ms)
         items.append([key, index, None if row is None else _info(state, row)])
         if row is not None:
             values.append(row.value)
             size += len(row.value)
+
     if not items:
         args["after"] = state.applied  # If this request has to wait, it will not scan these changes again.
         return None
-    return ReadResult({"changes": items, "next": next_index, "more": more, "reset": False}, pack_payload(values))
+    return ReadResult({"changes": items, "next": next_index, "more": has_more, "reset": False}, pack_payload(values))
 
 
 def answered(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:

@@ -46,13 +46,15 @@ def _holders(
     outcome = outcome and outcome.part(offset, offset + 1)
     if outcome is not None and outcome.start >= 0 and outcome.each:
         yield outcome.entry_index, ids_in(payloads.messages(outcome.entry_index, outcome.start, 1)[0][0])
+
     dead_offset = outcome.dead_offset if outcome is not None and outcome.dead_offset >= 0 else None
-    if (place := place_of(payloads, queue, offset, dead_offset)) is not None:
-        entry_index = place[0].entry_index
-        yield entry_index, _in_message(next(stored_messages(payloads, entry_index, place[1], 1, None)))
+    if (location := place_of(payloads, queue, offset, dead_offset)) is not None:
+        entry_index = location[0].entry_index
+        yield entry_index, _in_message(next(stored_messages(payloads, entry_index, location[1], 1, None)))
     elif outcome is not None:
         entry_index = outcome.entry_index if outcome.message is None else outcome.message[0]
         yield entry_index, _in_message(next(kept_messages(outcome, payloads)))
+
     record = queue.job_records.at(offset)
     if record is None or record.saved is None:
         return
@@ -76,10 +78,11 @@ def scan_rows(state: State, args: Args, now_ms: int, payload: PayloadReader, cal
     value = state.values.get(id) if id else None
     if value is None or value.stored < value.size or table.removesuffix(TABLE_SUFFIX) not in value.queues:
         return table_reads.scan_rows(state, args, now_ms, payload, caller)
-    last = args["after"].removeprefix(prefix)
-    start = int(last) + PART_BYTES if last.isascii() and last.isdecimal() else 0
+
+    last_start = args["after"].removeprefix(prefix)
+    start = int(last_start) + PART_BYTES if last_start.isascii() and last_start.isdecimal() else 0
     starts = [*islice(range(start, value.size, PART_BYTES), min(2, args["limit"]))]
-    items = [[f"{prefix}{at:016d}", 1, 1, None] for at in starts]
+    items = [[f"{prefix}{part_start:016d}", 1, 1, None] for part_start in starts]
     body = {"items": items, "more": bool(starts) and starts[-1] + PART_BYTES < value.size, "at": state.applied}
-    parts = [] if args["keys_only"] else [packb(payload.value(id, at, PART_BYTES)[1]) for at in starts]
+    parts = [] if args["keys_only"] else [packb(payload.value(id, part_start, PART_BYTES)[1]) for part_start in starts]
     return ReadResult(body, None if args["keys_only"] else pack_payload(parts))

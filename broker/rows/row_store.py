@@ -107,17 +107,17 @@ class RowCache:
     def at_or_below(self, prefix: bytes, key: bytes) -> tuple[bytes, Any] | None:
         """Return the cached (key, row) with the highest key that is not above `key`, or None."""
         keys, rows = self._owners.get(prefix, ((), ()))
-        place = bisect_right(keys, key)
-        return (keys[place - 1], rows[place - 1]) if place else None
+        index = bisect_right(keys, key)
+        return (keys[index - 1], rows[index - 1]) if index else None
 
     def keep(self, prefix: bytes, key: bytes, row: Any, size: int) -> None:
         if self._bytes >= self._bytes_max:
             self._owners = {}
             self._bytes = 0
         keys, rows = self._owners.setdefault(prefix, ([], []))
-        place = bisect_left(keys, key)
-        keys.insert(place, key)
-        rows.insert(place, row)
+        index = bisect_left(keys, key)
+        keys.insert(index, key)
+        rows.insert(index, row)
         self._bytes += size
 
     def forget(self, prefix: bytes) -> None:
@@ -151,13 +151,13 @@ class Rows(Generic[Value]):
 
     def get(self, key: bytes) -> Value | None:
         self._store.meter.work += READ_WORK
-        found = self.recent.get(key)
-        if found is not None or key in self._gone:
-            return found
+        recent_row = self.recent.get(key)
+        if recent_row is not None or key in self._gone:
+            return recent_row
         if self._cache is not None:
-            known = self._cache.at_or_below(self._prefix, key)
-            if known is not None and known[0] == key:
-                row: Value = known[1]
+            cached = self._cache.at_or_below(self._prefix, key)
+            if cached is not None and cached[0] == key:
+                row: Value = cached[1]
                 return row
         raw = self._store.disk.row(self._kind.table, self._prefix + key)
         return None if raw is None else self._unpacked(key, raw)
@@ -183,16 +183,16 @@ class Rows(Generic[Value]):
     def _scan_disk(self, start: bytes, end: bytes, is_reverse: bool, limit: int) -> Iterator[tuple[bytes, Value]]:
         prefix = self._prefix
         table = self._kind.table
-        for at, raw in self._store.read(table, prefix + start, prefix + end, is_reverse, limit):
-            key = at[len(prefix) :]
+        for full_key, raw in self._store.read(table, prefix + start, prefix + end, is_reverse, limit):
+            key = full_key[len(prefix) :]
             if key not in self._gone:
                 self._store.meter.work += READ_WORK
                 yield key, self._kind.unpack(raw)
 
     def _scan_recent(self, start: bytes, end: bytes, is_reverse: bool) -> Iterator[tuple[bytes, Value]]:
         keys = self._sorted_keys()
-        found = keys[bisect_left(keys, start) : bisect_left(keys, end)]
-        for key in reversed(found) if is_reverse else found:
+        selected = keys[bisect_left(keys, start) : bisect_left(keys, end)]
+        for key in reversed(selected) if is_reverse else selected:
             if (row := self.recent.get(key)) is not None:
                 self._store.meter.work += READ_WORK
                 yield key, row
@@ -205,38 +205,41 @@ class Rows(Generic[Value]):
     def lowest(self) -> bytes | None:
         """Return the lowest key, or None. Its row may have been removed since the last checkpoint."""
         prefix = self._prefix
-        found = [at[len(prefix) :] for at, _ in self._store.disk.rows(self._kind.table, prefix, prefix + END, 1)]
-        return min(found + self._sorted_keys()[:1], default=None)
+        disk_keys = [
+            full_key[len(prefix) :] for full_key, _ in self._store.disk.rows(self._kind.table, prefix, prefix + END, 1)
+        ]
+        return min(disk_keys + self._sorted_keys()[:1], default=None)
 
     def overdue(self, now_ms: int, limit: int) -> tuple[list[bytes], int]:
         """Return the keys of up to `limit` rows whose due time (such as an expiry) has passed, and the next due time.
 
         The next due time is NEVER_MS if there is none, and is accurate only if no keys are returned.
         """
-        found: list[bytes] = []
+        keys: list[bytes] = []
         next_ms = NEVER_MS
         for key, row in self.recent.items():
             due_ms = self._kind.due_ms(row)
             if due_ms is not None and due_ms <= now_ms:
-                found.append(key)
+                keys.append(key)
             elif due_ms is not None:
                 next_ms = min(next_ms, due_ms)
+
         prefix = self._kind.due_prefix + self._owner
-        for at, _ in self._store.read(self._kind.table, prefix, prefix + END):
-            due_ms = int.from_bytes(at[len(prefix) :][:8], "big")
-            key = at[len(prefix) + 8 :]
+        for full_key, _ in self._store.read(self._kind.table, prefix, prefix + END):
+            due_ms = int.from_bytes(full_key[len(prefix) :][:8], "big")
+            key = full_key[len(prefix) + 8 :]
             if key in self._gone:
                 continue
-            if due_ms > now_ms or len(found) >= limit:
+            if due_ms > now_ms or len(keys) >= limit:
                 next_ms = min(next_ms, due_ms)
                 break
-            found.append(key)
-        return found[:limit], next_ms
+            keys.append(key)
+        return keys[:limit], next_ms
 
     # -- changing -----------------------------------------------------------------------------------------------------
 
-    def put(self, key: bytes, row: Value, before: Value | None = None) -> None:
-        """Write a row. `before` must be what `get` currently returns for this key."""
+    def put(self, key: bytes, row: Value, old_row: Value | None = None) -> None:
+        """Write a row. `old_row` must be what `get` currently returns for this key."""
         self._store.meter.work += WRITE_WORK * self._weight
         if key not in self.recent:
             if key not in self._gone:
@@ -245,20 +248,21 @@ class Rows(Generic[Value]):
                 if not self.recent:
                     self._store.note(self, 0)
                 self._store.count += self._weight
-                if before is not None:
-                    self._gone[key] = self._kind.due_ms(before)
+                if old_row is not None:
+                    self._gone[key] = self._kind.due_ms(old_row)
             if self._keys:
                 insort(self._keys, key)
         self.recent[key] = row
 
-    def remove(self, key: bytes, before: Value) -> None:
-        """Remove a row. `before` must be what `get` currently returns for this key."""
+    def remove(self, key: bytes, old_row: Value) -> None:
+        """Remove a row. `old_row` must be what `get` currently returns for this key."""
         # Charge a removal as little as a read, because most rows are removed before they reach the disk.
         self._store.meter.work += READ_WORK
         if self.recent.pop(key, None) is None:
             self._store.note(self, self._weight)
-            self._gone[key] = self._kind.due_ms(before)
+            self._gone[key] = self._kind.due_ms(old_row)
             return
+
         if self._keys:
             del self._keys[bisect_left(self._keys, key)]
         if key not in self._gone:  # The row was never on disk, so the checkpoint has nothing to write.
@@ -272,11 +276,12 @@ class Rows(Generic[Value]):
         for key, row in list(islice(self.recent.items(), count)):
             self.remove(key, row)
             count -= 1
+
         prefix = self._prefix
-        for at, raw in self._store.read(self._kind.table, prefix + self._swept, prefix + END, limit=count):
+        for full_key, raw in self._store.read(self._kind.table, prefix + self._swept, prefix + END, limit=count):
             if not count:
                 return
-            key = at[len(prefix) :]
+            key = full_key[len(prefix) :]
             self._swept = key + b"\0"
             if key not in self._gone:
                 self.remove(key, self._kind.unpack(raw))
@@ -295,6 +300,7 @@ class Rows(Generic[Value]):
         due_prefix = kind.due_prefix + self._owner
         if self._cache is not None and not self._gone.keys().isdisjoint(self.recent):
             self._cache.forget(prefix)
+
         for key, due_ms in self._gone.items():
             rows[prefix + key] = None
             if due_ms is not None:
@@ -303,6 +309,7 @@ class Rows(Generic[Value]):
             rows[prefix + key] = kind.pack(row)
             if (due_ms := kind.due_ms(row)) is not None:
                 rows[due_prefix + number(due_ms) + key] = b""
+
         self.recent = {}
         self._keys = []
         self._gone = {}
@@ -327,52 +334,54 @@ class Ranges(Rows[Range]):
         """Return the range that contains `offset`, or None."""
         self._store.meter.work += READ_WORK
         key = number(offset)
-        found = self.recent.get(key)
-        if found is not None:
-            return found
+        row = self.recent.get(key)
+        if row is not None:
+            return row
         if self.recent:
             keys = self._keys or self._sorted_keys()
-            if (place := bisect_right(keys, key)) and offset < (found := self.recent[keys[place - 1]]).end:
-                return found
+            if (index := bisect_right(keys, key)) and offset < (row := self.recent[keys[index - 1]]).end:
+                return row
         return self._over_on_disk(key, offset)
 
     def _over_on_disk(self, key: bytes, offset: int) -> Range | None:
         prefix = self._prefix
-        known = None if self._cache is None else self._cache.at_or_below(prefix, key)
-        if known is not None and offset == known[1].end and self._kind.read_ahead:
-            known = self._read_ahead(key) or known
-        if known is None or offset >= known[1].end:
+        cached = None if self._cache is None else self._cache.at_or_below(prefix, key)
+        if cached is not None and offset == cached[1].end and self._kind.read_ahead:
+            cached = self._read_ahead(key) or cached
+
+        if cached is None or offset >= cached[1].end:
             stored = self._store.disk.rows(self._kind.table, prefix, prefix + key + b"\0", 1, True)
             if not stored:
                 return None
-            ((at, raw),) = stored
-            known = at[len(prefix) :], self._kind.unpack(raw)
-            if offset >= known[1].end:
+            ((full_key, raw),) = stored
+            cached = full_key[len(prefix) :], self._kind.unpack(raw)
+            if offset >= cached[1].end:
                 return None
             if self._cache is not None:
-                self._cache.keep(prefix, *known, len(raw))
-        first, found = known
-        return None if first in self._gone else found
+                self._cache.keep(prefix, *cached, len(raw))
+
+        first, row = cached
+        return None if first in self._gone else row
 
     def _read_ahead(self, key: bytes) -> tuple[bytes, Range] | None:
         """Cache the rows from `key` on, and return the row that has this key, if there is one."""
         prefix = self._prefix
-        found = None
+        match = None
         size = 0
-        for at, raw in self._store.disk.rows(self._kind.table, prefix + key, prefix + END, self._kind.read_ahead):
-            if (found is None and at != prefix + key) or size > AHEAD_BYTES:
+        for full_key, raw in self._store.disk.rows(self._kind.table, prefix + key, prefix + END, self._kind.read_ahead):
+            if (match is None and full_key != prefix + key) or size > AHEAD_BYTES:
                 break
-            row = self._unpacked(at[len(prefix) :], raw)
+            row = self._unpacked(full_key[len(prefix) :], raw)
             size = size + len(raw)
-            found = found or (key, row)
-        return found
+            match = match or (key, row)
+        return match
 
     def next_over(self, offset: int, end: int) -> Range | None:
         """Return the first range that overlaps [offset, end), or None."""
-        found = self.over(offset)
-        if found is not None or offset + 1 >= end:
-            return found
-        return next((found for _, found in self.scan(number(offset), number(end), limit=1)), None)
+        row = self.over(offset)
+        if row is not None or offset + 1 >= end:
+            return row
+        return next((row for _, row in self.scan(number(offset), number(end), limit=1)), None)
 
 
 class Saved(Protocol):
@@ -421,12 +430,12 @@ class RowStore:
         self, table: str, start: bytes, end: bytes, is_reverse: bool = False, limit: int = READ_MIN
     ) -> Iterator[tuple[bytes, bytes]]:
         """Yield the last checkpoint's rows with keys in [start, end), in descending order if `is_reverse` is true."""
-        while some := self.disk.rows(table, start, end, min(limit, READ_MAX), is_reverse):
-            yield from some
+        while rows := self.disk.rows(table, start, end, min(limit, READ_MAX), is_reverse):
+            yield from rows
             if is_reverse:
-                end = some[-1][0]
+                end = rows[-1][0]
             else:
-                start = some[-1][0] + b"\0"
+                start = rows[-1][0] + b"\0"
             limit *= 4
 
     def note(self, owner: Saved, weight: int = 1) -> None:

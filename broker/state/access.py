@@ -83,15 +83,15 @@ class Caller:
 
     def on(self, name: str) -> frozenset[str]:
         """Return the caller's rights on a queue or topic. Pass `*` for the rights that apply to all names."""
-        known = self._on.get(name)
-        if known is None:
+        rights = self._on.get(name)
+        if rights is None:
             if len(self._on) >= REMEMBERED_MAX:
                 self._on.clear()
-            known = rights_on(name, self.grants)
+            rights = rights_on(name, self.grants)
             if self.scope is not None:
-                known &= rights_on(name, self.scope)
-            self._on[name] = known
-        return known
+                rights &= rights_on(name, self.scope)
+            self._on[name] = rights
+        return rights
 
     def explain_denial(self, rights: Iterable[str], name: str, remedy: str) -> str:
         """Return the hint for a lack of these rights. It names the token's scope if `remedy` alone cannot help."""
@@ -168,34 +168,38 @@ class AccessTable:
     def with_user(self, user: User) -> AccessTable:
         return replace(self, users={**self.users, user.id: user}, next_user=max(self.next_user, user.id + 1))
 
-    def without_keys(self, gone: set[bytes]) -> AccessTable:
-        return replace(self, keys={public: key for public, key in self.keys.items() if public not in gone})
+    def without_keys(self, removed: set[bytes]) -> AccessTable:
+        return replace(self, keys={public: key for public, key in self.keys.items() if public not in removed})
 
     def was_of_another(self, public: bytes, user: int) -> bool:
         """Return whether a user other than `user` is remembered to have had this key."""
         return any(public in keys for owner, keys in self.former_keys.items() if owner != user)
 
-    def remembering(self, before: AccessTable) -> AccessTable:
-        """Return a table that also remembers the owners of the logins and tokens that only `before` has.
+    def remembering(self, old_table: AccessTable) -> AccessTable:
+        """Return a table that also remembers the owners of the logins and tokens that only `old_table` has.
 
         Passwords are left out, because refusing such a key would confirm a guess of a former password.
         """
-        gone: dict[int, list[bytes]] = {}
+        removed: dict[int, list[bytes]] = {}
         # Sort the keys, because their order in a table depends on whether it was loaded from a checkpoint.
-        for public in sorted(before.keys.keys() - self.keys.keys(), key=lambda it: (before.keys[it].created_ms, it)):
-            if before.keys[public].kind != PASSWORD:
-                gone.setdefault(before.keys[public].user, []).append(public)
-        if not gone:
+        for public in sorted(
+            old_table.keys.keys() - self.keys.keys(),
+            key=lambda public_key: (old_table.keys[public_key].created_ms, public_key),
+        ):
+            if old_table.keys[public].kind != PASSWORD:
+                removed.setdefault(old_table.keys[public].user, []).append(public)
+        if not removed:
             return self
+
         former = {**self.former_keys}
-        for user, keys in gone.items():
+        for user, keys in removed.items():
             former[user] = tuple(dict.fromkeys((*former.get(user, ()), *keys)))
         return replace(self, former_keys=_trimmed(former))
 
     def named(self, user: int, name: str | None, logins: bool) -> set[bytes]:
         """Return a user's keys that have this name, plus all of the user's login keys if `logins` is true."""
-        own = [(public, key) for public, key in self.keys.items() if key.user == user]
-        return {public for public, key in own if key.name == name or (logins and key.kind == LOGIN)}
+        user_keys = [(public, key) for public, key in self.keys.items() if key.user == user]
+        return {public for public, key in user_keys if key.name == name or (logins and key.kind == LOGIN)}
 
     def issued_with(self, tokens: Iterable[bytes]) -> set[bytes]:
         """Return all tokens that these tokens have issued, directly or indirectly."""
@@ -203,13 +207,14 @@ class AccessTable:
         for public, key in self.keys.items():
             if key.issuer is not None:
                 issued.setdefault(key.issuer, []).append(public)
-        found: set[bytes] = set()
-        following = [*tokens]
-        while following:
-            fresh = {*issued.get(following.pop(), ())} - found
-            found |= fresh
-            following += fresh
-        return found
+
+        descendants: set[bytes] = set()
+        stack = [*tokens]
+        while stack:
+            new_tokens = {*issued.get(stack.pop(), ())} - descendants
+            descendants |= new_tokens
+            stack += new_tokens
+        return descendants
 
     def pack(self) -> list[Any]:
         """Return all fields, for a checkpoint or a digest."""
@@ -222,18 +227,18 @@ class AccessTable:
 
     @classmethod
     def unpack(cls, fields: list[Any]) -> AccessTable:
-        realm, next_user, users, roles, keys, *later = fields
+        realm, next_user, users, roles, keys, *optional_fields = fields
         return cls(
             realm,
             next_user,
-            {id: User(id, name, tuple(of_user), *rest) for id, name, of_user, *rest in users},
+            {id: User(id, name, tuple(user_roles), *other_fields) for id, name, user_roles, *other_fields in users},
             {name: _grants(grants) for name, grants in roles},
             {
-                public: Key(user, kind, None if scope is None else _grants(scope), *rest)
-                for public, (user, kind, scope, *rest) in keys
+                public: Key(user, kind, None if scope is None else _grants(scope), *other_fields)
+                for public, (user, kind, scope, *other_fields) in keys
             },
-            later[0] if later else True,
-            {user: tuple(former) for user, former in later[1]} if later[1:] else {},
+            optional_fields[0] if optional_fields else True,
+            {user: tuple(former) for user, former in optional_fields[1]} if optional_fields[1:] else {},
         )
 
 

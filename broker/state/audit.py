@@ -58,10 +58,12 @@ class AuditLog:
         self.bytes += len(line)
         self.newest = hash_of(line)
         self.index = index
+
         if act.op == CONNECT:
             self._origins[_origin(act)] = None
             if len(self._origins) > ORIGINS_MAX:
                 del self._origins[next(iter(self._origins))]
+
         for _ in range(DROPPED_MAX):
             oldest = self._at(self.first)
             if self.bytes <= KEPT_BYTES and stamp_ms - oldest.stamp_ms < KEPT_MS:
@@ -78,8 +80,8 @@ class AuditLog:
 
     def lines(self, first: int) -> Iterator[str]:
         """Yield the records from number `first` on."""
-        for at in range(max(first, self.first), self.next):
-            yield self._at(at).line
+        for record_number in range(max(first, self.first), self.next):
+            yield self._at(record_number).line
 
     def first_since(self, stamp_ms: int) -> int:
         """Return the number of the first record made at or after this log time, or `next` if there is none."""
@@ -93,10 +95,10 @@ class AuditLog:
                 high = middle
         return low
 
-    def _at(self, at: int) -> Record:
-        found = self._records.get(number(at))
-        assert found is not None, at
-        return found
+    def _at(self, record_number: int) -> Record:
+        record = self._records.get(number(record_number))
+        assert record is not None, record_number
+        return record
 
     # -- disk ---------------------------------------------------------------------------------------------------------
 

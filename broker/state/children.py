@@ -62,13 +62,14 @@ class Children:
                 continue
             if queue.outcomes.held:
                 self.released[queue.id].include(0, queue.next)
-            at = 0
+
+            offset = 0
             group = queue.groups[""]
-            while queue.has_properties and not queue.deleted and (at := max(at, group.floor)) < queue.next:
-                if (end := group.ended.end_at(at)) is None:
-                    self.add(queue, extent := queue.extents.at(at))
+            while queue.has_properties and not queue.deleted and (offset := max(offset, group.floor)) < queue.next:
+                if (end := group.ended.end_at(offset)) is None:
+                    self.add(queue, extent := queue.extents.at(offset))
                     end = extent.end
-                at = end
+                offset = end
                 yield
             yield
 
@@ -84,6 +85,7 @@ class Children:
                     for jobs in ranges:
                         family.counts[jobs] += 1
                         family.index.add(jobs)
+
                 parent = self._queues.find(name, incarnation)
                 # A dead letter or retry is younger than its job, and an imported job is older than its queues.
                 if parent is None or (
@@ -99,6 +101,7 @@ class Children:
                 family = self._families.get(name, {}).get(incarnation)
                 if family is None or child not in family.batches:
                     continue
+
                 del family.batches[child]
                 self.orphans.pop(child, None)
                 parent = self._queues.find(name, incarnation)
@@ -109,6 +112,7 @@ class Children:
                         family.index.remove(jobs)
                         if parent is not None and any(parent.outcomes.held.within(*jobs)):
                             self.released[parent.id].include(*jobs)
+
                 if not family.batches:
                     del self._families[name][incarnation]
                     if not self._families[name]:
@@ -124,13 +128,15 @@ class Children:
         if not self.is_complete:
             self.released[queue.id].include(first, end)
             return RangeSet([(first, end)])
-        found = RangeSet()
+        parents = RangeSet()
         family = self._families.get(queue.name, {}).get(queue.incarnation)
         if family is not None:
             for start, stop in family.index.overlapping(first, end):
-                found.include(max(first, start), min(end, stop))
-        return found
+                parents.include(max(first, start), min(end, stop))
+        return parents
 
     def may_have_orphans(self, queue: Queue) -> bool:
         """Return whether unfinished jobs may have parents in a deleted queue that had the name of this queue."""
-        return not self.is_complete or any(it != queue.incarnation for it in self._families.get(queue.name, ()))
+        return not self.is_complete or any(
+            incarnation != queue.incarnation for incarnation in self._families.get(queue.name, ())
+        )

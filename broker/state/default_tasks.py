@@ -12,7 +12,9 @@ class DefaultTasks:
     def __init__(self, state: State, queue: Queue) -> None:
         periods = state.pools.periods.values.values()
         self._state = state
-        self._periods = [(it, task) for it in periods for queue_id, task in it.defaults if queue_id == queue.id]
+        self._periods = [
+            (period, task) for period in periods for queue_id, task in period.defaults if queue_id == queue.id
+        ]
         self.by_owner = {period.owner: task for period, task in self._periods}
 
     def of(self, owner: str, stamp_ms: int) -> str | None:
@@ -23,9 +25,10 @@ class DefaultTasks:
         """
         if owner:
             return self.by_owner.get(owner)
+
         self._state.work += len(self._periods) >> 3
         at_ms = self._state.clock.at(stamp_ms)
-        begun = [(it, task) for it, task in self._periods if it.began_ms <= at_ms] or self._periods[:1]
-        tasks = {task for it, task in begun if not it.how or it.ended_ms > at_ms}
-        tasks = tasks or {task for it, task in begun if it.ended_ms >= begun[-1][0].began_ms}
+        started = [(period, task) for period, task in self._periods if period.began_ms <= at_ms] or self._periods[:1]
+        tasks = {task for period, task in started if not period.how or period.ended_ms > at_ms}
+        tasks = tasks or {task for period, task in started if period.ended_ms >= started[-1][0].began_ms}
         return tasks.pop() if len(tasks) == 1 else None

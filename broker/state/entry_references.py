@@ -49,5 +49,5 @@ class EntryReferences:
 
     def take(self) -> tuple[set[int], set[int]]:
         """Return the sets of log entries that gained a reference and that lost their last one, and reset both."""
-        taken, self.used, self.unused = ({*self.used}, self.unused), {}, set()
-        return taken
+        changes, self.used, self.unused = ({*self.used}, self.unused), {}, set()
+        return changes

@@ -16,7 +16,8 @@ from typing import Any, NamedTuple
 from ...common.errors import InvalidArgument, shown
 
 KEPT = 50_000  # The minimum number of recent events that are kept.
-# The event buffer may grow this far beyond KEPT before it is trimmed, because dropping events one at a time is slow.
+# The event buffer may grow this far beyond KEPT_EVENTS before it is trimmed, because dropping events one at a time is
+# slow.
 SLACK = 5_000
 TEXT_MAX = 200  # Strings in events are truncated to this length, because a reason can have thousands of characters.
 QUEUE_TYPES = ("created", "configured", "deleted", "paused", "resumed")
@@ -25,12 +26,12 @@ JOB_TYPES = ("queued", "leased", "running", "done", "failed", "dead", "cancelled
 SCHEDULE_TYPES = ("added", "removed", "paused", "resumed", "fired", "skipped")
 TYPES = frozenset(
     [
-        *[f"{kind}.{what}" for kind in ("queue", "topic") for what in QUEUE_TYPES],
-        *[f"table.{what}" for what in TABLE_TYPES],
-        *[f"group.{what}" for what in ("created", "deleted", "sought")],
-        *[f"job.{what}" for what in JOB_TYPES],
-        *[f"schedule.{what}" for what in SCHEDULE_TYPES],
-        *[f"pool.{what}" for what in ("started", "stopped", "lost")],
+        *[f"{kind}.{action}" for kind in ("queue", "topic") for action in QUEUE_TYPES],
+        *[f"table.{action}" for action in TABLE_TYPES],
+        *[f"group.{action}" for action in ("created", "deleted", "sought")],
+        *[f"job.{action}" for action in JOB_TYPES],
+        *[f"schedule.{action}" for action in SCHEDULE_TYPES],
+        *[f"pool.{action}" for action in ("started", "stopped", "lost")],
         *("queue.purged", "message.acked", "session.opened", "session.ended", "node.primary", "member.changed"),
     ]
 )
@@ -106,16 +107,16 @@ def position_of(text: object) -> EventPosition:
 @lru_cache(maxsize=1024)
 def types_of(patterns: tuple[str, ...]) -> frozenset[str]:
     """Return the event types that match these glob patterns. Raises InvalidArgument if a pattern matches none."""
-    wanted: set[str] = set()
+    types: set[str] = set()
     for pattern in patterns:
-        some = {pattern} & TYPES or {type for type in TYPES if fnmatchcase(type, pattern)}
-        if not some:
+        matches = {pattern} & TYPES or {type for type in TYPES if fnmatchcase(type, pattern)}
+        if not matches:
             raise InvalidArgument(
                 f"patterns has {shown(pattern)}, which matches no type of event",
                 f"types are {', '.join(sorted(TYPES))}",
             )
-        wanted |= some
-    return frozenset(wanted)
+        types |= matches
+    return frozenset(types)
 
 
 class EventBuffer:
@@ -137,6 +138,7 @@ class EventBuffer:
             del events[: bisect_right(events, self.last, key=itemgetter(0))]
         if not events:
             return
+
         self.last = events[-1][0]
         self._events += events
         events.clear()
@@ -171,17 +173,17 @@ class EventBuffer:
         If given, `may_see` filters by the caller's rights, and `subject` filters by queue and messages. If there are
         more than `limit` events, the oldest are returned, unless `newest` is true.
         """
-        found: list[Event] = []
+        matches: list[Event] = []
         events = self._events[self._index_after(position) :]
         for event in reversed(events) if newest else events:
-            is_wanted = event[1] in types and (subject is None or subject.has(event))
-            if is_wanted and (may_see is None or may_see(event[3])):
-                found.append(Event(*event))
-                if len(found) == limit:
+            is_match = event[1] in types and (subject is None or subject.has(event))
+            if is_match and (may_see is None or may_see(event[3])):
+                matches.append(Event(*event))
+                if len(matches) == limit:
                     if newest:
                         break
-                    return found, event[0]
-        return found[::-1] if newest else found, max(position, self.last)
+                    return matches, event[0]
+        return matches[::-1] if newest else matches, max(position, self.last)
 
     def holds(self, position: EventPosition) -> bool:
         """Return whether the buffer has all events after `position`.

@@ -13,37 +13,41 @@ from ...protocol.headers import DUE, FIRST_JOB, JOB, ORIGIN_OFFSET, ORIGIN_QUEUE
 LASTING = (SCHEDULE, DUE, FIRST_JOB)
 
 
-def lasting_headers(headers: dict[str, Any] | None, by: int) -> dict[str, Any]:
+def lasting_headers(headers: dict[str, Any] | None, index: int) -> dict[str, Any]:
     """Return the headers that a job keeps as a dead letter: its schedule, its due time and its original job id.
 
-    `headers` are the broker's headers for a batch of messages, and `by` is the job's index in that batch.
+    `headers` are the broker's headers for a batch of messages, and `index` is the job's index in that batch.
     """
-    return {} if headers is None else {name: it for name, it in headers_at(headers, by).items() if name in LASTING}
+    return (
+        {}
+        if headers is None
+        else {name: value for name, value in headers_at(headers, index).items() if name in LASTING}
+    )
 
 
-def headers_of_retried(headers: dict[str, Any], by: int, is_fresh: bool) -> dict[str, Any]:
+def headers_of_retried(headers: dict[str, Any], index: int, is_fresh: bool) -> dict[str, Any]:
     """Return the headers for a dead letter that returns to its queue as an ordinary job.
 
     If `is_fresh` is true, the link to the original job is removed. `headers` are the broker's headers for a batch of
-    dead letters, and `by` is the message's index in that batch.
+    dead letters, and `index` is the message's index in that batch.
     """
-    found = lasting_headers(headers, by)
+    retry_headers = lasting_headers(headers, index)
     if is_fresh:
-        found.pop(FIRST_JOB, None)
+        retry_headers.pop(FIRST_JOB, None)
     else:
-        found.setdefault(FIRST_JOB, f"{headers[ORIGIN_QUEUE]}/{headers[ORIGIN_OFFSET] + by}")
-    return found
+        retry_headers.setdefault(FIRST_JOB, f"{headers[ORIGIN_QUEUE]}/{headers[ORIGIN_OFFSET] + index}")
+    return retry_headers
 
 
-def headers_at(headers: dict[str, Any], by: int) -> dict[str, Any]:
-    """Return the broker's headers for the message at index `by` in a batch, given the first message's `headers`."""
-    if not by:
+def headers_at(headers: dict[str, Any], index: int) -> dict[str, Any]:
+    """Return the broker's headers for the message at index `index` in a batch, given the first message's `headers`."""
+    if not index:
         return headers
-    found = dict(headers)
+    shifted = dict(headers)
     if ORIGIN_OFFSET in headers:
-        found[ORIGIN_OFFSET] += by
+        shifted[ORIGIN_OFFSET] += index
     for name in (JOB, FIRST_JOB):
         if name in headers:
             queue, _, offset = headers[name].rpartition("/")
-            found[name] = f"{queue}/{int(offset) + by}"
-    return found
+            shifted[name] = f"{queue}/{int(offset) + index}"
+    return shifted

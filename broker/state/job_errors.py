@@ -21,18 +21,20 @@ def errors_of(
     Counting stops after `work_max` units of `State.work`. Returns the counts and the offset to continue from, which is
     None at the end. If `user` is given, only that user's jobs are counted.
     """
-    found: Counter[str] = Counter()
+    counts: Counter[str] = Counter()
     letters = state.queues.get(dead_letter_name(state, queue))
     work_max += state.work
     for first, end, headers in () if letters is None else _waiting(letters, after):
         if state.work >= work_max:
-            return found, first
+            return counts, first
         count = end - first
         if user is not None and letters is not None:
-            count = sum(stop - start for start, stop, by in letters.submitters.users(first, end) if by == user)
+            count = sum(
+                stop - start for start, stop, submitter in letters.submitters.users(first, end) if submitter == user
+            )
         if count and headers.get(ORIGIN_QUEUE) == queue.name:
-            found[kind_of_error(str(headers.get(ERROR) or headers.get(REASON, "")))] += count
-    return found, None
+            counts[kind_of_error(str(headers.get(ERROR) or headers.get(REASON, "")))] += count
+    return counts, None
 
 
 def _waiting(letters: Queue, after: int) -> Iterator[tuple[int, int, Mapping[str, Any]]]:

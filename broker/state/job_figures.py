@@ -56,11 +56,11 @@ class Histogram:
         self.total = total
 
     def add(self, ms: float, count: int = 1) -> None:
-        at = bisect_left(BOUNDS_MS, ms)
-        self.counts[at] += count
+        bucket = bisect_left(BOUNDS_MS, ms)
+        self.counts[bucket] += count
         self.sum_ms += ms * count
         if self.total is not None:
-            self.total.counts[at] += count
+            self.total.counts[bucket] += count
             self.total.sum_ms += ms * count
 
     def info(self) -> dict[str, Any]:
@@ -70,9 +70,9 @@ class Histogram:
         bucket.
         """
         used = self.counts.keys() - {len(BOUNDS_S)}
-        places = sorted(MAIN | used | {at - 1 for at in self.counts if at})
-        counts = [self.counts.get(at, 0) for at in (*places, len(BOUNDS_S))]
-        return {"bounds": [BOUNDS_S[at] for at in places], "counts": counts, "sum": self.sum_ms / 1000}
+        buckets = sorted(MAIN | used | {bucket - 1 for bucket in self.counts if bucket})
+        counts = [self.counts.get(bucket, 0) for bucket in (*buckets, len(BOUNDS_S))]
+        return {"bounds": [BOUNDS_S[bucket] for bucket in buckets], "counts": counts, "sum": self.sum_ms / 1000}
 
 
 class Figures:
@@ -99,21 +99,22 @@ class Figures:
     def count_run(self, kind: JobKinds, ms: int, count: int) -> None:
         """Record that `count` jobs with this task and resource needs ended `ms` ms after they were leased."""
         self.run.add(ms, count)
-        known = self._lately.get(kind)
-        if known is None:
+        recent = self._lately.get(kind)
+        if recent is None:
             # Forget the oldest kind of job (task and resource needs), because the kinds in a queue change over time.
             if len(self._lately) >= KINDS_MAX:
                 oldest = next(iter(self._lately))
                 del self._lately[oldest], self.settled[oldest]
-            known = 0.0, 0.0
+            recent = 0.0, 0.0
+
         self.settled[kind] += count
-        share = 1.0 if known[0] < LATELY else 0.5
-        self._lately[kind] = known[0] * share + count, known[1] * share + ms * count
+        weight = 1.0 if recent[0] < LATELY else 0.5
+        self._lately[kind] = recent[0] * weight + count, recent[1] * weight + ms * count
 
     def mean_ms(self, kind: JobKinds) -> float | None:
         """Return the recent mean run time of jobs with this task and resource needs, or None if it is unknown."""
-        some, sum_ms = self._lately.get(kind, (0.0, 0.0))
-        return sum_ms / some if some else None
+        count, sum_ms = self._lately.get(kind, (0.0, 0.0))
+        return sum_ms / count if count else None
 
     def count_end(self, outcome: str, count: int) -> None:
         self.outcomes[outcome] += count

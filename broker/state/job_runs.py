@@ -32,29 +32,30 @@ class Attempt(NamedTuple):
 
 def attempts_of(jobs: Jobs, first: int, end: int, outcome: Outcome | None, record: JobRecord | None) -> list[Attempt]:
     """Return the recorded runs of the jobs [first, end), oldest first. The jobs share `outcome` and `record`."""
-    found: list[Attempt] = []
-    last = () if outcome is None else within(outcome.runs, first, end)
+    attempts: list[Attempt] = []
+    final_runs = () if outcome is None else within(outcome.runs, first, end)
     for stored in () if record is None else record.runs:
         assert record is not None
-        if last and outcome is not None and stored.attempt == outcome.attempt:
+        if final_runs and outcome is not None and stored.attempt == outcome.attempt:
             continue
+
         status, end_ms = _end_of(jobs, first, stored, outcome, record)
         for run in map(Run._make, within([stored.run], first, end)):
-            later_us = 1000 * max(0, end_ms - stored.open_ms) if stored.open_ms else 0
+            extra_us = 1000 * max(0, end_ms - stored.open_ms) if stored.open_ms else 0
             if stored.open_ms and not end_ms:
-                later_us = max(0, max(stored.saved_us, _until_stop(jobs, stored, outcome, record)) - run.took_us)
-            elif later_us and status != JobStatus.RUNNING and (lost_us := _until_loss(jobs, stored)) is not None:
-                later_us = min(later_us, lost_us)
-            found.append(Attempt(stored.attempt, stored.owner, status, _extended(run, later_us)))
+                extra_us = max(0, max(stored.saved_us, _until_stop(jobs, stored, outcome, record)) - run.took_us)
+            elif extra_us and status != JobStatus.RUNNING and (lost_us := _until_loss(jobs, stored)) is not None:
+                extra_us = min(extra_us, lost_us)
+            attempts.append(Attempt(stored.attempt, stored.owner, status, _extended(run, extra_us)))
     if outcome is not None:
-        found += [Attempt(outcome.attempt, outcome.owner, outcome.status, Run._make(run)) for run in last]
-    return found
+        attempts += [Attempt(outcome.attempt, outcome.owner, outcome.status, Run._make(run)) for run in final_runs]
+    return attempts
 
 
-def _extended(run: Run, later_us: int) -> Run:
-    took_us = run.took_us + later_us
+def _extended(run: Run, extra_us: int) -> Run:
+    took_us = run.took_us + extra_us
     busy_us = None if run.busy_us is None else run.busy_us * took_us // max(1, run.took_us)
-    return run._replace(took_us=took_us, busy_us=busy_us) if later_us else run
+    return run._replace(took_us=took_us, busy_us=busy_us) if extra_us else run
 
 
 def _until_stop(jobs: Jobs, stored: StoredRun, outcome: Outcome | None, record: JobRecord) -> int:
@@ -63,12 +64,19 @@ def _until_stop(jobs: Jobs, stored: StoredRun, outcome: Outcome | None, record: 
     open_ms = jobs.clock.at(stored.open_ms)
     periods = jobs.state.pools.periods.values
     jobs.state.work += len(periods) >> 2
-    ended = (it for it in periods.values() if it.owner == stored.owner and it.began_ms <= open_ms <= it.ended_ms)
+    ended = (
+        candidate
+        for candidate in periods.values()
+        if candidate.owner == stored.owner and candidate.began_ms <= open_ms <= candidate.ended_ms
+    )
     if (period := next(ended, None)) is None or period.how != STOPPED:
         return 0
-    later = [Run._make(it.run).began_us // 1000 for it in record.runs if it.attempt > stored.attempt]
-    later += [] if outcome is None else [jobs.clock.at(outcome.leased_ms or outcome.stamp_ms)]
-    return run.took_us + 1000 * (min([period.ended_ms, *later]) - open_ms)
+
+    later_starts_ms = [
+        Run._make(other_run.run).began_us // 1000 for other_run in record.runs if other_run.attempt > stored.attempt
+    ]
+    later_starts_ms += [] if outcome is None else [jobs.clock.at(outcome.leased_ms or outcome.stamp_ms)]
+    return run.took_us + 1000 * (min([period.ended_ms, *later_starts_ms]) - open_ms)
 
 
 def _until_loss(jobs: Jobs, stored: StoredRun) -> int | None:
@@ -76,7 +84,7 @@ def _until_loss(jobs: Jobs, stored: StoredRun) -> int | None:
     open_ms = jobs.clock.at(stored.open_ms)
     periods = jobs.state.pools.periods.values
     jobs.state.work += len(periods) >> 2
-    last = next((it for it in reversed(periods.values()) if it.owner == stored.owner), None)
+    last = next((period for period in reversed(periods.values()) if period.owner == stored.owner), None)
     return 1000 * max(0, last.ended_ms - open_ms) if last is not None and last.how == LOST else None
 
 

@@ -44,9 +44,9 @@ class Jobs:
         # Scan the broker's leases only once. There may be very many, and this runs for every request about jobs.
         leases = state.leases_of(queue)
         # No two leases hold the same range of messages, so sorting never has to compare `Lease` objects.
-        held = sorted([(span, lease) for lease in leases for span in lease.spans])
-        self._leased = [span for span, _ in held]
-        self._holders = [lease for _, lease in held]
+        leased_spans = sorted([(span, lease) for lease in leases for span in lease.spans])
+        self._leased = [span for span, _ in leased_spans]
+        self._holders = [lease for _, lease in leased_spans]
         # The number of leases and leased ranges that had to be examined to build this view.
         self.leased = len(self._leased) + len(state.leases)
         state.work += len(self._leased) + len(state.leases)
@@ -72,6 +72,7 @@ class Jobs:
         info: dict[str, Any] = {"offset": offset, "status": JobStatus.UNKNOWN, "attempt": 0, "failures": 0}
         if not 0 <= offset < self.queue.next:
             return info
+
         if self.group.has_ended(offset):
             outcome = self.queue.outcomes.at(offset)
             if outcome is not None:
@@ -80,10 +81,11 @@ class Jobs:
             # into done.
             info["status"] = JobStatus.EXPIRED
             return info if self.queue.outcomes.acked.end_at(offset) is None else info | {"acked": True}
+
         info["submitter"] = self.submitter(offset)
-        at = self._leased_span_index(offset)
-        if at is not None:
-            span = self._leased[at]
+        index = self._leased_span_index(offset)
+        if index is not None:
+            span = self._leased[index]
             ((_, _, status),) = self._split_by_running(offset, offset + 1)
         elif (item := self.group.pending.at(offset)) is not None:
             status = self._status(item)
@@ -99,6 +101,7 @@ class Jobs:
         is_of_this_term = offset >= self.state.firsts_of_term.get(self.queue.id, self.queue.next)
         if is_of_this_term or term_ms == self.state.term_ms:
             return is_of_this_term
+
         if not self.group.has_ended(offset):
             return self.queue.extents.at(offset).stamp_ms > term_ms
         if (outcome := self.queue.outcomes.at(offset)) is None:
@@ -109,12 +112,12 @@ class Jobs:
 
     def lease_at(self, offset: int) -> Lease | None:
         """Return the lease that holds a message, or None if the message is not leased."""
-        at = self._leased_span_index(offset)
-        return None if at is None else self._holders[at]
+        index = self._leased_span_index(offset)
+        return None if index is None else self._holders[index]
 
     def _leased_span_index(self, offset: int) -> int | None:
-        at = bisect_right(self._leased, offset, key=itemgetter(0)) - 1
-        return at if at >= 0 and offset < self._leased[at].end else None
+        index = bisect_right(self._leased, offset, key=itemgetter(0)) - 1
+        return index if index >= 0 and offset < self._leased[index].end else None
 
     def ended(self, outcome: Outcome, offset: int) -> dict[str, Any]:
         """Return the status and counters of a job that finished with this outcome."""
@@ -129,8 +132,8 @@ class Jobs:
         if outcome.dead_offset >= 0 or self.queue.job_records.has_reruns:
             record = self.queue.job_records.at(offset)
             if record is not None and record.again is not None:
-                queue, by = record.again
-                info["retried_as"] = f"{queue or self.queue.name}/{offset + by}"
+                queue, distance = record.again
+                info["retried_as"] = f"{queue or self.queue.name}/{offset + distance}"
         return info
 
     def live(self, first: int, end: int) -> Iterator[tuple[int, int, str, Outcome | None]]:
@@ -139,8 +142,8 @@ class Jobs:
         The ranges are not clipped, so some may extend beyond [first, end) or be outside it.
         """
         # Find the first range of leased messages that ends after offset `first`.
-        at = bisect_right(self._leased, first, key=itemgetter(1))
-        spans = takewhile(lambda span: span.first < end, islice(self._leased, at, None))
+        index = bisect_right(self._leased, first, key=itemgetter(1))
+        spans = takewhile(lambda span: span.first < end, islice(self._leased, index, None))
         leased = ((*part, None) for span in spans for part in self._split_by_running(span.first, span.end))
         waiting = self.group.pending.chunks.between(first, end)
         pending = ((item.first, item.end, self._status(item), None) for item in waiting)
@@ -157,13 +160,14 @@ class Jobs:
             JobStatus.LEASED: group.leased - running, JobStatus.RUNNING: running, JobStatus.FAILED: pending.failed,
         }  # fmt: skip
         queued = group.unfinished_count(self.queue.next) - sum(live.values())
-        ended = self.queue.outcomes.counts.totals
+
+        outcome_totals = self.queue.outcomes.counts.totals
         retried = self.queue.job_records.retried
-        ends: dict[str, int] = {status: ended.get(status, 0) for status in ENDED}
+        finished: dict[str, int] = {status: outcome_totals.get(status, 0) for status in ENDED}
         # The difference could be negative, because the record that marks a job as retried may briefly outlive its
         # outcome.
-        ends[JobStatus.DEAD] = max(0, ends[JobStatus.DEAD] - retried)
-        return {JobStatus.QUEUED: queued, **live, **ends, RETRIED: retried}
+        finished[JobStatus.DEAD] = max(0, finished[JobStatus.DEAD] - retried)
+        return {JobStatus.QUEUED: queued, **live, **finished, RETRIED: retried}
 
     def _split_by_running(self, first: int, end: int) -> Iterator[tuple[int, int, JobStatus]]:
         """Split a leased range into running and not yet running jobs, and yield (first, end, status) for each part."""
@@ -187,16 +191,17 @@ class Jobs:
         """
         group = self.group
         first = next(group.fresh(self.queue.next, 0, numbers), (self.queue.next, 0))[0]
-        own = group.pending.at(offset)
-        mine = (0, 2, 0, offset) if own is None else delivery_order(own, first, self.clock)
-        count = 0 if own is None else offset - own.first
+        pending_range = group.pending.at(offset)
+        job_order = (0, 2, 0, offset) if pending_range is None else delivery_order(pending_range, first, self.clock)
+        count = 0 if pending_range is None else offset - pending_range.first
+
         ready = group.pending.ready_ranges(self.now_ms)
         for item in islice(ready, AHEAD_MAX):
             self.state.work += 1
             is_counted = numbers is None or group.kinds.number_at(item.first) in numbers
-            if is_counted and delivery_order(item, first, self.clock) < mine:
+            if is_counted and delivery_order(item, first, self.clock) < job_order:
                 count += item.end - item.first
-        if mine[:2] == (0, 2):
+        if job_order[:2] == (0, 2):
             count += sum(stop - start for start, stop in group.fresh(offset, 0, numbers))
         return count, next(ready, None) is None
 

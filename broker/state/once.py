@@ -35,10 +35,12 @@ def repeated_answer(state: State, entry: Entry) -> Answer | None:
         raise InvalidArgument(
             f"the {state.queues[ONCE].kind} {ONCE} has the name of a table of the broker", "delete it"
         )
-    known = _stored(state, state.user_in(entry.session), entry.once)
-    if known is None:
+
+    stored = _stored(state, state.user_in(entry.session), entry.once)
+    if stored is None:
         return None
-    code, body, checksum = known
+
+    code, body, checksum = stored
     if code != CODES[type(entry.command)]:
         raise InvalidArgument(f"the id {entry.once!r} was used for another request", "give each request its own id")
     differs = {"differs": True} if checksum not in (None, _checksum(entry)) else {}
@@ -51,8 +53,8 @@ def _checksum(entry: Entry) -> int:
 
 def known_answer(state: State, user: int, once: str, now_ms: int = 0) -> Body | None:
     """Return the body of the stored reply to a user's request with the idempotency key `once`, or None."""
-    known = _stored(state, user, once, now_ms)
-    return None if known is None else known[1]
+    stored = _stored(state, user, once, now_ms)
+    return None if stored is None else stored[1]
 
 
 def find_first_ms(state: State, user: int, once: str) -> int:
@@ -82,10 +84,10 @@ def check_answer(value: bytes) -> None:
 def restore_answer(state: State, key: str, value: bytes, expires_ms: int) -> bool:
     """Store an imported reply to an idempotent request, unless `key` already has one. Return whether it was stored."""
     table = _table(state)
-    before = table.stored(key)
-    if before is not None and not before.is_over(state.stamp_ms):
+    old_row = table.stored(key)
+    if old_row is not None and not old_row.is_over(state.stamp_ms):
         return False
-    state.replace_row(table, key, before, Row(value, state.applied, state.applied, expires_ms))
+    state.replace_row(table, key, old_row, Row(value, state.applied, state.applied, expires_ms))
     return True
 
 

@@ -57,8 +57,10 @@ class Parents:
                 return True
             self._found, self._stalled = defaultdict(RangeSet), defaultdict(RangeSet)
             self._began_ms, self._search = now_ms, self._ask_all()
+
         if sum(1 for _ in islice(self._search, LOOKED_MAX)) == LOOKED_MAX:
             return False
+
         self.ranges = self._found
         self.since_ms = self._began_ms
         self._search = None
@@ -76,22 +78,25 @@ class Parents:
                 continue
             if (queue := queues.with_id(queue_id)) is None or queue.kind == TOPIC or not queue.has_properties:
                 continue
-            at = 0
-            while not queue.deleted and (at := max(at, queue.groups[""].floor)) < queue.next:
-                if (ended := queue.groups[""].ended.end_at(at)) is not None:
-                    at = ended
+
+            offset = 0
+            while not queue.deleted and (offset := max(offset, queue.groups[""].floor)) < queue.next:
+                if (ended_stop := queue.groups[""].ended.end_at(offset)) is not None:
+                    offset = ended_stop
                     continue
-                extent = queue.extents.at(at)
+                extent = queue.extents.at(offset)
                 self._keep(parents := (extent.properties or {}).get("after", ()))
                 if queue.name.endswith(DEAD_SUFFIX):
                     yield from self._keep_retries([*parents, *_list_first_jobs(extent)], followed)
-                at = extent.end
+                offset = extent.end
                 yield
+
             for outcome in _outcomes(queue, [JobStatus.CANCELLED], 0, queue.next):
                 if outcome.message is not None and outcome.reason.startswith(PARENT_FAILED):
                     cancelled.append((queue.name, outcome))
                 yield
-        yield from self._keep_stalled(sorted(cancelled, key=lambda it: it[1].entry_index))
+
+        yield from self._keep_stalled(sorted(cancelled, key=lambda pair: pair[1].entry_index))
 
     def _keep(self, parents: Iterable[Range]) -> None:
         for name, first, count in parents:
@@ -99,15 +104,15 @@ class Parents:
 
     def _keep_retries(self, parents: Iterable[Range], followed: set[Range]) -> Iterator[None]:
         """Keep these jobs and their retries. A dead job's retry takes their results, or is found through their ids."""
-        waiting = [(name, first, count) for name, first, count in parents]
-        while waiting:
-            name, first, count = jobs = waiting.pop()
+        stack = [(name, first, count) for name, first, count in parents]
+        while stack:
+            name, first, count = jobs = stack.pop()
             if jobs not in followed and (queue := self._state.queues.get(name)) is not None:
                 followed.add(jobs)
                 self._keep([jobs])
                 for low, high, record in queue.job_records.along(first, first + count):
                     if record is not None and record.again is not None and record.again[0] in (None, name):
-                        waiting.append((name, low + record.again[1], high - low))
+                        stack.append((name, low + record.again[1], high - low))
                 yield
 
     def _keep_stalled(self, cancelled: list[tuple[str, Outcome]]) -> Iterator[None]:
@@ -115,45 +120,48 @@ class Parents:
         count = -1
         while count != len(cancelled):
             count = len(cancelled)
-            left = list[tuple[str, Outcome]]()
+            remaining = list[tuple[str, Outcome]]()
             retries: dict[Range, list[Range] | None] = {}
             for name, outcome in cancelled:
-                parents = [(*it,) for it in ((outcome.message or NO_MESSAGE)[2] or {}).get("after", ())]
+                parents = [(*parent,) for parent in ((outcome.message or NO_MESSAGE)[2] or {}).get("after", ())]
                 for jobs in parents:
                     if jobs not in retries:
                         retries[jobs] = yield from self._retries_if_open(jobs)
                 if all(retries[jobs] is None for jobs in parents):
-                    left.append((name, outcome))
+                    remaining.append((name, outcome))
                     continue
+
                 self._stalled[name].include(outcome.first, outcome.first + outcome.count)
                 self._keep([(name, outcome.first, outcome.count), *parents])
                 for jobs in parents:
-                    found = (
+                    retry_ranges = (
                         retries[jobs] if retries[jobs] is not None else (yield from self._retries_if_open(jobs, True))
                     )
-                    self._keep(found or ())
+                    self._keep(retry_ranges or ())
                 yield
-            cancelled = left
+            cancelled = remaining
 
-    def _retries_if_open(self, jobs: Range, is_open: bool = False) -> Generator[None, None, list[Range] | None]:
+    def _retries_if_open(self, jobs: Range, is_stalling: bool = False) -> Generator[None, None, list[Range] | None]:
         """Return the retries of the failed jobs in a range if one of them stalls its children, and otherwise None."""
-        (name, first, count), found = jobs, list[Range]()
+        (name, first, count), retries = jobs, list[Range]()
         queue = self._state.queues.get(name)
-        failed = [it for it in queue.outcomes.counts.totals if it != JobStatus.DONE] if queue is not None else []
+        failed = (
+            [status for status in queue.outcomes.counts.totals if status != JobStatus.DONE] if queue is not None else []
+        )
         if queue is not None:
             for outcome in _outcomes(queue, failed, first, first + count):
                 assert queue is not None
-                waiting = [(outcome.first, outcome.first + outcome.count, False)]
-                while waiting and not queue.deleted:
-                    start, stop, is_retry = waiting.pop()
+                stack = [(outcome.first, outcome.first + outcome.count, False)]
+                while stack and not queue.deleted:
+                    start, stop, is_retry = stack.pop()
                     for low, high, record in [*queue.job_records.along(start, stop)]:
                         if record is not None and record.again is not None and record.again[0] in (None, name):
-                            found.append((name, low + record.again[1], high - low))
-                            waiting.append((low + record.again[1], high + record.again[1], True))
+                            retries.append((name, low + record.again[1], high - low))
+                            stack.append((low + record.again[1], high + record.again[1], True))
                         else:
-                            is_open = is_open or self._stalls(queue, low, high, is_retry)
+                            is_stalling = is_stalling or self._stalls(queue, low, high, is_retry)
                     yield
-        return found if is_open else None
+        return retries if is_stalling else None
 
     def _stalls(self, queue: Queue, first: int, end: int, is_retry: bool) -> bool:
         """Return whether one of these jobs, which have no later retries, keeps its cancelled children."""
@@ -161,11 +169,15 @@ class Parents:
             (first, end)
         ]:
             return True
-        for it in queue.outcomes.between(first, end):
-            if is_retry and it.stamp_ms + queue.options.result_ttl_ms > self._began_ms:
+
+        for outcome in queue.outcomes.between(first, end):
+            if is_retry and outcome.stamp_ms + queue.options.result_ttl_ms > self._began_ms:
                 return True
-            offsets = range(it.count if it.status == JobStatus.DEAD and it.dead_offset >= 0 else 0)
-            if any(self._has_letter(self._state, queue, it.first + at, it.dead_offset + at) for at in offsets):
+            indexes = range(outcome.count if outcome.status == JobStatus.DEAD and outcome.dead_offset >= 0 else 0)
+            if any(
+                self._has_letter(self._state, queue, outcome.first + index, outcome.dead_offset + index)
+                for index in indexes
+            ):
                 return True
         return False
 
@@ -181,7 +193,14 @@ def _outcomes(queue: Queue, statuses: list[str], first: int, end: int) -> Iterat
     counts = queue.outcomes.counts.blocks
     numbers = range(first // BLOCK, (end - 1) // BLOCK + 1)
     blocks = [counts.get(status, {}) for status in statuses]
-    found = {it for some in blocks for it in min(some, numbers, key=len) if it in some and it in numbers}
-    for block in sorted(found):
-        some = () if queue.deleted else queue.outcomes.between(max(first, block * BLOCK), min(end, (block + 1) * BLOCK))
-        yield from [outcome for outcome in some if outcome.status in statuses]
+    matching_blocks = {
+        block_number
+        for status_blocks in blocks
+        for block_number in min(status_blocks, numbers, key=len)
+        if block_number in status_blocks and block_number in numbers
+    }
+    for block in sorted(matching_blocks):
+        outcomes = (
+            () if queue.deleted else queue.outcomes.between(max(first, block * BLOCK), min(end, (block + 1) * BLOCK))
+        )
+        yield from [outcome for outcome in outcomes if outcome.status in statuses]

@@ -53,7 +53,9 @@ class PoolHistory:
 
     def __init__(self, store: RowStore) -> None:
         # Before disk format 10, a row lacks the last field.
-        self.periods = PersistentMap(store, POOL, 1, lambda row: Period(*row), lambda it: it if it[-1] else it[:-1])
+        self.periods = PersistentMap(
+            store, POOL, 1, lambda row: Period(*row), lambda period: period if period[-1] else period[:-1]
+        )
         self.open: dict[int, int] = {}
         self.drains: set[Drain] = set()
 
@@ -74,7 +76,7 @@ class PoolHistory:
         if not period.how:  # An imported period has already ended.
             self.open[period.session] = index
         if len(self.periods.values) > PERIODS_MAX:
-            oldest = next((key for key, each in self.periods.values.items() if each.how), None)
+            oldest = next((key for key, other_period in self.periods.values.items() if other_period.how), None)
             if oldest is not None:
                 self.periods.pop(oldest)
 

@@ -50,12 +50,12 @@ def group_info(group: Group, queue: Queue, now_ms: int) -> dict[str, Any]:
     }
 
 
-def queue_info(state: State, queue: Queue, now_ms: int, only: str | None = None) -> dict[str, Any]:
+def queue_info(state: State, queue: Queue, now_ms: int, group_name: str | None = None) -> dict[str, Any]:
     """Describe a queue or topic (see section 3 of docs/reference/protocol.md).
 
-    If `only` is given, only the group with that name is included.
+    If `group_name` is given, only the group with that name is included.
     """
-    names = sorted(queue.groups) if only is None else [only]
+    names = sorted(queue.groups) if group_name is None else [group_name]
     groups = [group_info(queue.groups[name], queue, now_ms) for name in names]
     state.work += sum([queue.groups[name].pending.bucket_count for name in names]) >> 3
     info: dict[str, Any] = {
@@ -71,8 +71,9 @@ def queue_info(state: State, queue: Queue, now_ms: int, only: str | None = None)
         "groups": groups,
         "dead_letters": _dead_letters(state, queue),
     }
-    for count in ("ready", "delayed", "waiting", "leased", "done", "dead"):
-        info[count] = sum(group[count] for group in groups)
+
+    for field in ("ready", "delayed", "waiting", "leased", "done", "dead"):
+        info[field] = sum(group[field] for group in groups)
     if queue.kind == QUEUE and state.protocol >= LONG_LIFE_PROTOCOL and (overrides := queue.overrides()):
         info["overrides"] = [*overrides]
     return info
@@ -80,8 +81,8 @@ def queue_info(state: State, queue: Queue, now_ms: int, only: str | None = None)
 
 def _dead_letters(state: State, queue: Queue) -> int:
     """Return the number of messages in the separate dead-letter queue of a queue or topic."""
-    found = state.queues.get(dead_letter_name(state, queue))
-    return 0 if found is None or found is queue else found.groups[""].unfinished_count(found.next)
+    letters = state.queues.get(dead_letter_name(state, queue))
+    return 0 if letters is None or letters is queue else letters.groups[""].unfinished_count(letters.next)
 
 
 def dead_letter_name(state: State, queue: Queue) -> str:
@@ -90,7 +91,7 @@ def dead_letter_name(state: State, queue: Queue) -> str:
     A dead-letter queue is its own dead-letter queue.
     """
     name = queue.name if queue.name.endswith(DEAD_SUFFIX) and queue.kind == QUEUE else queue.name + DEAD_SUFFIX
-    while (found := state.queues.named.get(name)) is not None and found.kind != QUEUE:
+    while (existing := state.queues.named.get(name)) is not None and existing.kind != QUEUE:
         name += DEAD_SUFFIX
     return name
 
@@ -103,15 +104,16 @@ def figures_of(queue: Queue, now_ms: int) -> Figures:
     ready = delayed = waiting = leased = done = dead = 0
     oldest = next_offset = queue.next
     for group in queue.groups.values():
-        some = unfinished_by_state(group, next_offset, now_ms)
-        ready += some[0]
-        delayed += some[1]
-        waiting += some[2]
-        leased += some[3]
+        counts = unfinished_by_state(group, next_offset, now_ms)
+        ready += counts[0]
+        delayed += counts[1]
+        waiting += counts[2]
+        leased += counts[3]
         done += group.done
         dead += group.dead
         if group.floor < oldest:
             oldest = group.floor
+
     oldest_at_ms = queue.clock.at(queue.extents.at(oldest).stamp_ms) if oldest < next_offset else None
     return (
         queue.name, queue.kind, queue.paused, ready, delayed, waiting, leased, done, dead, queue.bytes, next_offset,

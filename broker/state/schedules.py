@@ -108,9 +108,11 @@ class Schedule:
 
     def pack(self) -> list[Any]:
         """Return all fields, for a checkpoint or a digest."""
-        later = [self.user, self.left_ms, self.former]
-        while later and not later[-1]:  # Omit unused trailing fields, so that earlier releases can read the row.
-            later.pop()
+        optional_fields = [self.user, self.left_ms, self.former]
+        while (
+            optional_fields and not optional_fields[-1]
+        ):  # Omit unused trailing fields, so that earlier releases can read the row.
+            optional_fields.pop()
         return [
             self.name,
             self.job,
@@ -126,23 +128,24 @@ class Schedule:
             self.fired,
             self.skipped,
             self.last,
-            *later,
+            *optional_fields,
         ]
 
     @classmethod
     def unpack(cls, fields: list[Any]) -> Schedule:
-        name, job, timing, missed, overlap, entry_index, *rest = fields
+        name, job, timing, missed, overlap, entry_index, *other_fields = fields
         append = AppendMessages(*job)
         if append.keys is not None:
             append = append._replace(keys=tuple(append.keys))
         if isinstance(append.kinds, list):
             append = append._replace(kinds=tuple(append.kinds))
+
         schedule = cls(name, append, Timing(*timing), missed, overlap, entry_index)
-        schedule.created_ms, schedule.next_ms, schedule.paused, schedule.reason, *rest = rest
-        schedule.arrears, schedule.fired, schedule.skipped, last, *later = rest
-        schedule.user = later[0] if later else 0
-        schedule.left_ms = [*later[1]] if later[1:] else []
-        schedule.former = Run(*later[2]) if later[2:] else None
+        schedule.created_ms, schedule.next_ms, schedule.paused, schedule.reason, *other_fields = other_fields
+        schedule.arrears, schedule.fired, schedule.skipped, last, *optional_fields = other_fields
+        schedule.user = optional_fields[0] if optional_fields else 0
+        schedule.left_ms = [*optional_fields[1]] if optional_fields[1:] else []
+        schedule.former = Run(*optional_fields[2]) if optional_fields[2:] else None
         schedule.last = None if last is None else Run(*last)
         return schedule
 
@@ -197,12 +200,12 @@ class Schedules:
     def arm(self, schedule: Schedule) -> None:
         """Add a schedule to the heap of due times. Call this whenever its next due time has changed."""
         if len(self._due) > 2 * len(self.by_name) + STALE_MAX:
-            self._due = [(it.next_ms, it.name) for it in self.by_name.values() if not it.paused]
+            self._due = [(active.next_ms, active.name) for active in self.by_name.values() if not active.paused]
             heapify(self._due)
         heappush(self._due, (schedule.next_ms, schedule.name))
 
-    def set_clock(self, by_ms: int, next_times: Iterable[tuple[str, int]], remembers: bool) -> None:
-        """Adjust the schedules after the wall clock was set forward by `by_ms`, which may be negative.
+    def set_clock(self, shift_ms: int, next_times: Iterable[tuple[str, int]], remembers: bool) -> None:
+        """Adjust the schedules after the wall clock was set forward by `shift_ms`, which may be negative.
 
         `next_times` gives new due times by schedule name. If `remembers` is true, interval schedules record their
         earlier due times in `left_ms`, which all nodes must support.
@@ -211,8 +214,8 @@ class Schedules:
             if schedule.timing.cron is None:
                 if remembers:
                     schedule.left_ms = schedule.due_times_left()
-                schedule.timing = schedule.timing._replace(first_ms=schedule.timing.first_ms + by_ms)
-                schedule.next_ms += by_ms
+                schedule.timing = schedule.timing._replace(first_ms=schedule.timing.first_ms + shift_ms)
+                schedule.next_ms += shift_ms
                 self.arm(schedule)
         for name, next_ms in next_times:
             self.by_name[name].next_ms = next_ms

@@ -95,8 +95,9 @@ class Session:
                     GAP,
                 )
             )
-        for known, answer, crc in self.answers:
-            if known == sequence:
+
+        for stored_sequence, answer, crc in self.answers:
+            if stored_sequence == sequence:
                 return _same_or_refusal(sequence, answer, crc, request_crc)
         if sequence in self.calls:
             answer, _, crc = self.calls[sequence]
@@ -144,7 +145,7 @@ class Session:
         """Remove and return the unreported cancellations in these leases, as (lease, first, count)."""
         if not self.cancelled:
             return []
-        return [(lease, *each) for lease in leases for each in self.cancelled.pop(lease, ())]
+        return [(lease, *cancelled_range) for lease in leases for cancelled_range in self.cancelled.pop(lease, ())]
 
 
 def key_of(session_id: int) -> bytes:

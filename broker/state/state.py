@@ -246,22 +246,24 @@ class State(Meter):
 
     def sweep_table(self, table: Table) -> None:
         """Remove a batch of a deleted table's rows, and the table itself once it is empty."""
-        more = table.sweep(self.step(SWEPT_MAX))
+        has_more = table.sweep(self.step(SWEPT_MAX))
         self.changes += SWEPT_MAX
-        if not more:
+        if not has_more:
             self.rows.write("cells", TABLE + table.id.to_bytes(4, "big"), None)
             del self.tables_by_id[table.id], self.unswept_tables[table.id]
         self.touched_tables.add(table.id)
 
-    def replace_row(self, table: Table, key: str, before: Row | None, row: Row | None) -> None:
-        """Write a row, or delete it if `row` is None. `before` must be what `Table.stored` returns for this key."""
-        if before is None and row is None:
+    def replace_row(self, table: Table, key: str, old_row: Row | None, row: Row | None) -> None:
+        """Write a row, or delete it if `row` is None. `old_row` must be what `Table.stored` returns for this key."""
+        if old_row is None and row is None:
             return
-        if before is not None and before.lease:
-            self._unbind(before.lease, table.id, key)
+
+        if old_row is not None and old_row.lease:
+            self._unbind(old_row.lease, table.id, key)
         if row is not None and row.lease:
             self._bind(row.lease, table.id, key)
-        table.replace(key, before, row)
+
+        table.replace(key, old_row, row)
         self.changes += 1
         self.touched_tables.add(table.id)
         self.row_changes.add(table.id, key, self.applied)
@@ -286,6 +288,7 @@ class State(Meter):
         hold = self.holds.pop((lease_id,))
         if hold is not None and hold.session in self.sessions:
             self.sessions[hold.session].holds.remove(lease_id)
+
         ids = [id for id, _ in self.bound.get(lease_id, ()) if id in self.bound_queues]
         queues = [*filter(None, map(self.queues.with_id, ids))]
         for queue in queues:
@@ -343,16 +346,16 @@ class State(Meter):
         """Store a value that a job has saved under `name`."""
         table = self.tables.get(SAVED) or self.new_table(SAVED, Options())
         key = _saved_key(queue, saved, name)
-        before = table.stored(key)
-        row = Row(value, self.applied, self.applied if before is None else before.created)
+        old_row = table.stored(key)
+        row = Row(value, self.applied, self.applied if old_row is None else old_row.created)
         if is_stub(value) and self.protocol >= RESULTS_PROTOCOL:
             self.references.add(self.applied, self.applied)  # The entry holds the large values of the row.
-        self._replace_saved(table, key, before, row)
+        self._replace_saved(table, key, old_row, row)
 
-    def _replace_saved(self, table: Table, key: str, before: Row | None, row: Row | None) -> None:
-        if before is not None and is_stub(before.value) and self.values.held_by(before.version).ids:
-            self.references.drop(before.version)
-        self.replace_row(table, key, before, row)
+    def _replace_saved(self, table: Table, key: str, old_row: Row | None, row: Row | None) -> None:
+        if old_row is not None and is_stub(old_row.value) and self.values.held_by(old_row.version).ids:
+            self.references.drop(old_row.version)
+        self.replace_row(table, key, old_row, row)
 
     def saved_value(self, queue: Queue, offset: int, name: str) -> bytes | None:
         """Return the value that a job has saved under `name`, or None."""
@@ -376,10 +379,10 @@ class State(Meter):
 
     def _sweep_job_records(self, queue: Queue) -> bool:
         """Delete a batch of obsolete job records and their saved values. Return whether more remain."""
-        more = queue.job_records.sweep()
+        has_more = queue.job_records.sweep()
         for saved in queue.job_records.dropped_values:
             self.delete_values(queue, saved)
-        return more
+        return has_more
 
     # -- messages ----------------------------------------------------------------------------------------------------
 
@@ -389,12 +392,14 @@ class State(Meter):
             queue.submitters.begin_run(extent.first, submitter, kinds)
         if queue.id not in self.firsts_of_term and extent.stamp_ms >= self.term_ms:
             self.firsts_of_term[queue.id] = extent.first
+
         self.references.add(extent.entry_index, self.applied)
         queue.extents.append(extent)
         # Skip this in the usual case, in which the new jobs have the same task and resource needs as all others in the
         # queue.
         if queue.kind == QUEUE and queue.groups[""].kinds.names != [kinds]:
             queue.groups[""].add(extent.first, extent.count, kinds, user_of(submitter), self.protocol)
+
         self.changes += extent.count
         queue.next += extent.count
         queue.bytes += extent.size
@@ -402,6 +407,7 @@ class State(Meter):
             queue.has_properties = True
             if "after" in extent.properties:
                 self.children.add(queue, extent)
+
         self.touched_queues.add(queue.id)
         self.groups_to_wake[queue.name, "" if queue.kind == QUEUE else None] = None
 
@@ -411,20 +417,22 @@ class State(Meter):
 
     def note_unmeasured(self, *queues: Queue) -> None:
         """Make the primary measure the messages of these queues, if they have `max_bytes` and lack some sizes."""
-        self.unmeasured |= {it.id: None for it in queues if self.counts_sizes(it) and it.bytes > it.sizes.bytes}
+        self.unmeasured |= {
+            queue.id: None for queue in queues if self.counts_sizes(queue) and queue.bytes > queue.sizes.bytes
+        }
 
     def submitter_of(self, session: int) -> Submitter:
         """Return the client name and user to record as the submitter of a session's messages.
 
         The result is UNKNOWN if there is no such session, as for the commands that the node proposes itself.
         """
-        known = self.sessions.get(session)
-        return known.submitter if known is not None else UNKNOWN
+        session_state = self.sessions.get(session)
+        return session_state.submitter if session_state is not None else UNKNOWN
 
     def user_in(self, session: int) -> int:
         """Return the id of a session's user, or 0 for a node, an unknown session, or if there are no users."""
-        known = self.sessions.get(session)
-        return 0 if known is None else known.user
+        session_state = self.sessions.get(session)
+        return 0 if session_state is None else session_state.user
 
     # -- leases ------------------------------------------------------------------------------------------------------
 
@@ -442,6 +450,7 @@ class State(Meter):
         """Register a lease that was granted or loaded from disk. Its group has already counted the messages."""
         self.leases[lease.id] = lease
         count = sum([span.end - span.first for span in lease.spans])
+
         if lease.shared_by is not None:
             user = user_of(lease.shared_by)
             shared = self.shared_leases.setdefault(user, SharedLeases())
@@ -453,6 +462,7 @@ class State(Meter):
             session.leased += count
         else:
             return
+
         if self.access.realm:
             lease.group.count_leased(user, count)
 
@@ -471,6 +481,7 @@ class State(Meter):
         if isinstance(lease.group.pending.shares, FairShares):
             lease.group.pending.shares.note_returned(lease, spans, self.stamp_ms, runs)
         lease.group.leased -= count
+
         if lease.shared_by is not None:
             user = user_of(lease.shared_by)
             self.shared_leases[user].leased -= count
@@ -479,6 +490,7 @@ class State(Meter):
             session.leased -= count
         else:
             return
+
         if lease.group.leased_by:
             lease.group.count_leased(user, -count)
 
@@ -505,6 +517,7 @@ class State(Meter):
         self.changes += 1
         if group.finish(first, end):
             self.wake_group(queue.name, group.name)
+
         if queue.kind != QUEUE:
             return
         self.queues_with_ended_jobs[queue.name] = None
@@ -514,6 +527,7 @@ class State(Meter):
             queue.arrays.finish(first, end, self.stamp_ms)
         if (figures := self.job_figures.counting(queue, self.applied)) is not None:
             figures.count_end(status, end - first)
+
         # An older message is still unfinished, so free these messages here. `drop_unneeded` frees only the messages
         # before the oldest unfinished one.
         if group.floor < first:
@@ -521,6 +535,7 @@ class State(Meter):
                 self.references.drop(extent.entry_index)
                 if extent.properties is not None:
                     self.children.remove(queue, extent)
+
         if queue.dependents:
             self.parent_ends += queue.dependents.ended(first, end, status, self.named(queue))
 
@@ -530,23 +545,25 @@ class State(Meter):
 
     def drop_unneeded(self, queue: Queue) -> None:
         """Delete a queue's data that is no longer needed. If there is too much, later `Sweep` commands continue."""
-        gone, more = queue.drop_done()
-        for extent in gone:
+        dropped, has_more = queue.drop_done()
+        for extent in dropped:
             self.references.drop(extent.entry_index)
             if extent.properties is not None:
                 self.children.remove(queue, extent)
+
         if queue.job_records.to_drop:
-            more = self._sweep_job_records(queue) or more
-        if queue.deleted and not more:
-            more = self.forget(queue, self.applied) or self._sweep_ids(queue) or queue.arrays.sweep()
-            if not more:
+            has_more = self._sweep_job_records(queue) or has_more
+        if queue.deleted and not has_more:
+            has_more = self.forget(queue, self.applied) or self._sweep_ids(queue) or queue.arrays.sweep()
+            if not has_more:
                 queue.submitters.clear()
                 self.rows.write("state", key_of(queue.id), None)
                 del self.queues.loaded[queue.id]
                 self.unmeasured.pop(queue.id, None)
                 self.job_figures.forget(queue.id)
                 self.firsts_of_term.pop(queue.id, None)
-        if more:
+
+        if has_more:
             self.unswept[queue.id] = queue
         elif queue.id in self.unswept:
             del self.unswept[queue.id]
@@ -565,24 +582,26 @@ class State(Meter):
         Returns whether more remain.
         """
         outcomes = queue.outcomes
-        old = takewhile(lambda step: step[0] <= entry_index, outcomes.steps_after(0))
-        steps = list(islice(old, FORGET_MAX + 1))
+        old_steps = takewhile(lambda step: step[0] <= entry_index, outcomes.steps_after(0))
+        steps = list(islice(old_steps, FORGET_MAX + 1))
+
         for index, step in steps[:FORGET_MAX]:
             for outcome in step:
                 queue.job_records.drop(outcome.first, outcome.first + outcome.count)
             outcomes.forget_step(index, step)
             for referred in entries_of(index, step):
                 self.references.drop(referred)
+
         if self._sweep_job_records(queue):
             self.unswept[queue.id] = queue
         self.touched_queues.add(queue.id)
         return len(steps) > FORGET_MAX
 
-    def forget_outcomes(self, queue: Queue, some: list[Outcome]) -> None:
+    def forget_outcomes(self, queue: Queue, outcomes: list[Outcome]) -> None:
         """Forget these outcomes and the records of their jobs."""
-        for outcome in some:
+        for outcome in outcomes:
             queue.job_records.drop(outcome.first, outcome.first + outcome.count)
-        for entry_index in queue.outcomes.forget(some):
+        for entry_index in queue.outcomes.forget(outcomes):
             self.references.drop(entry_index)
         self.drop_unneeded(queue)
 
@@ -617,7 +636,7 @@ class State(Meter):
         """Make the primary retry the waiting pulls of one group."""
         self.groups_to_wake[queue, group] = None
 
-    def emit(self, type: str, queue: str | None = None, first: int = 0, count: int = 0, **more: Any) -> None:
+    def emit(self, type: str, queue: str | None = None, first: int = 0, count: int = 0, **details: Any) -> None:
         """Emit an event for watching clients. One event covers a whole range of messages.
 
         Call this only after the last check that could refuse the command.
@@ -625,14 +644,14 @@ class State(Meter):
         assert type in TYPES, type
         index, number = self.last_event
         self.last_event = position = (self.applied, number + 1 if index == self.applied else 0)
-        if more:
-            for key, value in more.items():
+        if details:
+            for key, value in details.items():
                 if value.__class__ is str and len(value) > TEXT_MAX:
-                    more[key] = value[:TEXT_MAX]
-        self.events.append((position, type, self.stamp_ms + self.clock.offset_ms, queue, first, count, more))
+                    details[key] = value[:TEXT_MAX]
+        self.events.append((position, type, self.stamp_ms + self.clock.offset_ms, queue, first, count, details))
 
-    def emit_of_group(self, type: str, queue: Queue, group: Group, span: Span, **more: Any) -> None:
+    def emit_of_group(self, type: str, queue: Queue, group: Group, span: Span, **details: Any) -> None:
         """Emit an event about a range of messages. For a topic, the event includes the name of the group."""
         if queue.kind != QUEUE:
-            more["group"] = group.name
-        self.emit(type, queue.name, span.first, span.end - span.first, **more)
+            details["group"] = group.name
+        self.emit(type, queue.name, span.first, span.end - span.first, **details)

@@ -39,11 +39,11 @@ def status_runs(jobs: Jobs, first: int, end: int, has_times: bool) -> Iterator[S
 
     Adjacent ranges may have the same status.
     """
-    known = min(end, jobs.queue.next)
-    while first < known:
-        stop = min(known, (first // BLOCK + 1) * BLOCK)
-        is_counted = stop - first == BLOCK and not has_times
-        counts = counts_of_block(jobs, first // BLOCK) if is_counted else Counter[str]()
+    existing_end = min(end, jobs.queue.next)
+    while first < existing_end:
+        stop = min(existing_end, (first // BLOCK + 1) * BLOCK)
+        can_use_counts = stop - first == BLOCK and not has_times
+        counts = counts_of_block(jobs, first // BLOCK) if can_use_counts else Counter[str]()
         if len(counts) == 1:
             yield StatusRun(first, stop, next(iter(counts)))
         else:
@@ -60,7 +60,10 @@ def _looked_at(jobs: Jobs, first: int, end: int, has_times: bool) -> Iterator[St
 
 def stretches(jobs: Jobs, first: int, end: int) -> Iterator[tuple[int, int, str, Outcome | None]]:
     """Yield (first, end, status, outcome) for all the jobs [first, end), which must have been submitted."""
-    ended = ((it.first, it.first + it.count, it.status, it) for it in jobs.queue.outcomes.between(first, end))
+    ended = (
+        (outcome.first, outcome.first + outcome.count, outcome.status, outcome)
+        for outcome in jobs.queue.outcomes.between(first, end)
+    )
     for start, stop, status, outcome in merge(ended, jobs.live(first, end), key=itemgetter(0)):
         # Ranges of unfinished jobs may extend beyond the requested range.
         start = max(start, first)
@@ -92,36 +95,43 @@ def _parts(jobs: Jobs, status_run: StatusRun, outcome: Outcome | None, has_times
     if not has_times and (status != JobStatus.DEAD or not jobs.queue.job_records.retried):
         yield status_run
         return
+
     for start, stop, record in jobs.queue.job_records.along(first, end):
         is_retried = status == JobStatus.DEAD and record is not None and record.again is not None
-        shown = RETRIED if is_retried else status
+        reported_status = RETRIED if is_retried else status
         if has_times:
-            yield from (StatusRun(*part[:2], shown, part[2]) for part in _durations(jobs, start, stop, outcome, record))
+            yield from (
+                StatusRun(*part[:2], reported_status, part[2])
+                for part in _durations(jobs, start, stop, outcome, record)
+            )
         else:
-            yield StatusRun(start, stop, shown)
+            yield StatusRun(start, stop, reported_status)
 
 
 def _durations(
     jobs: Jobs, first: int, end: int, outcome: Outcome | None, record: JobRecord | None
 ) -> Iterator[tuple[int, int, int | None]]:
     """Yield (first, end, ms) with the time that the latest attempt of jobs took, or has taken so far."""
-    latest = jobs.describe(first)["attempt"] if outcome is None else outcome.attempt
-    guess = estimated(jobs, first, end, outcome, record)
-    guess_ms = None if guess is None else _rounded(guess.took_us // 1000)
-    for run in [each.run for each in attempts_of(jobs, first, end, outcome, record) if each.attempt == latest]:
+    latest_attempt = jobs.describe(first)["attempt"] if outcome is None else outcome.attempt
+    estimate = estimated(jobs, first, end, outcome, record)
+    estimate_ms = None if estimate is None else _rounded(estimate.took_us // 1000)
+
+    for run in [
+        attempt.run for attempt in attempts_of(jobs, first, end, outcome, record) if attempt.attempt == latest_attempt
+    ]:
         jobs.state.work += RUN_WORK
         if first < run.first:
-            yield first, run.first, guess_ms
+            yield first, run.first, estimate_ms
         first = run.first + run.count
         yield run.first, first, _rounded(round(run.each_us / 1000))
     if first < end:
-        yield first, end, guess_ms
+        yield first, end, estimate_ms
 
 
 def _rounded(ms: int) -> int:
     """Round a run time to two significant digits, so that adjacent jobs with similar times form one range."""
-    size: int = 10 ** max(0, len(str(ms)) - 2)
-    return (ms + size // 2) // size * size
+    unit: int = 10 ** max(0, len(str(ms)) - 2)
+    return (ms + unit // 2) // unit * unit
 
 
 def counts_of_block(jobs: Jobs, block: int) -> Counter[str]:
@@ -133,15 +143,18 @@ def counts_of_block(jobs: Jobs, block: int) -> Counter[str]:
     first = block * BLOCK
     end = (block + 1) * BLOCK
     jobs.state.work += RUN_WORK
-    found = Counter({status: blocks.get(block, 0) for status, blocks in queue.outcomes.counts.blocks.items()})
-    if found[JobStatus.DEAD] and queue.job_records.retried:
+
+    counts = Counter({status: blocks.get(block, 0) for status, blocks in queue.outcomes.counts.blocks.items()})
+    if counts[JobStatus.DEAD] and queue.job_records.retried:
         for start, stop, record in queue.job_records.along(first, end):
             if record is not None and record.again is not None and record.again[0] is not None:
-                found[RETRIED] += stop - start
-        found[JobStatus.DEAD] -= found[RETRIED]
+                counts[RETRIED] += stop - start
+        counts[JobStatus.DEAD] -= counts[RETRIED]
+
     for start, stop, status, _ in jobs.live(first, end):
         jobs.state.work += 1
-        found[status] += max(0, min(stop, end) - max(start, first))
-    found[JobStatus.DONE] += queue.outcomes.acked.count_between(first, end)
-    found[JobStatus.EXPIRED] += BLOCK - found.total()
-    return +found
+        counts[status] += max(0, min(stop, end) - max(start, first))
+
+    counts[JobStatus.DONE] += queue.outcomes.acked.count_between(first, end)
+    counts[JobStatus.EXPIRED] += BLOCK - counts.total()
+    return +counts

@@ -55,5 +55,8 @@ def tenants_info(state: State, queue: Queue, now_ms: int) -> dict[str, Any]:
     shares = shares_of(state, queue, now_ms)
     if shares is None:
         return {"is_counting": True}
-    rows = [[name_of(state, it.key), it.unfinished - it.leased, it.leased] for it in shares.largest(LISTED_MAX)]
+    rows = [
+        [name_of(state, tenant.key), tenant.unfinished - tenant.leased, tenant.leased]
+        for tenant in shares.largest(LISTED_MAX)
+    ]
     return {"tenants": rows, "tenant_count": len(shares.tenants)}

@@ -88,13 +88,14 @@ class Values:
 
     # -- changes -----------------------------------------------------------------------------------------------------
 
-    def put(self, id: str, value: Value, before: Value | None) -> None:
-        """Add or change a value. `before` must be what `get` returns."""
-        self._values.put(id.encode(), value, before)
-        self.count += before is None
+    def put(self, id: str, value: Value, old_value: Value | None) -> None:
+        """Add or change a value. `old_value` must be what `get` returns."""
+        self._values.put(id.encode(), value, old_value)
+        self.count += old_value is None
         if value.holders:
             self._leave_unheld(id)
             return
+
         self.to_check[id] = None
         if id not in self.unheld:
             self.unheld[id] = None
@@ -127,9 +128,9 @@ class Values:
         self._references.dropped = []
         if self.count:
             for entry_index in dropped:
-                if (held := self._holds.get(key := number(entry_index))) is not None:
-                    self._holds.remove(key, held)
-                    for id in held.ids:
+                if (held_values := self._holds.get(key := number(entry_index))) is not None:
+                    self._holds.remove(key, held_values)
+                    for id in held_values.ids:
                         value = self.get(id)
                         assert value is not None, id
                         self.put(id, value._replace(holders=value.holders - 1), value)
@@ -139,6 +140,7 @@ class Values:
         if stored := self._drop_parts(id, FREED_MAX):
             self.put(id, Value(value.size, stored), value)
             return
+
         self._values.remove(id.encode(), value)
         self.count -= 1
         self._leave_unheld(id)
@@ -153,14 +155,14 @@ class Values:
             assert value is not None, id
             self.put(id, value._replace(stored=self._drop_parts(id, None)), value)
 
-    def _drop_parts(self, id: str, most: int | None) -> int:
-        """Delete the last `most` parts of a value, or all of them, and return how many bytes are left."""
+    def _drop_parts(self, id: str, count_max: int | None) -> int:
+        """Delete the last `count_max` parts of a value, or all of them, and return how many bytes are left."""
         prefix = id.encode()
-        parts = [*islice(self._parts.scan(prefix, prefix + END, is_reverse=True), most and most + 1)]
-        for key, entry_index in parts[:most]:
+        parts = [*islice(self._parts.scan(prefix, prefix + END, is_reverse=True), count_max and count_max + 1)]
+        for key, entry_index in parts[:count_max]:
             self._parts.remove(key, entry_index)
             self._references.drop(entry_index)
-        return int.from_bytes(parts[-1][0][-8:], "big") if most and len(parts) > most else 0
+        return int.from_bytes(parts[-1][0][-8:], "big") if count_max and len(parts) > count_max else 0
 
     # -- checkpoints -------------------------------------------------------------------------------------------------
 

@@ -26,14 +26,17 @@ def own_job() -> str:
 def has_ended(job: str) -> bool:
     """Return whether the batch system confirms the end of a job that `own_job` has described."""
     match job.split(), own_job().split():
-        case ["slurm", id, restarts, cluster], ["slurm", own_id, own_restarts, own] if (id, cluster) == (own_id, own):
-            return restarts.isdecimal() and own_restarts.isdecimal() and int(restarts) < int(own_restarts)
+        case ["slurm", id, restarts, cluster], ["slurm", current_id, current_restarts, current_cluster] if (
+            id,
+            cluster,
+        ) == (current_id, current_cluster):
+            return restarts.isdecimal() and current_restarts.isdecimal() and int(restarts) < int(current_restarts)
         case ["slurm", id, _, cluster], _ if id.isdecimal():
             # Another cluster may share the disk, and use the same ids.
             if not re.search(rf"(?m)^ClusterName *= *{re.escape(cluster)} *$", _printed("scontrol", "show", "config")):
                 return False
-            end_s = time.monotonic() + ENDING_S
-            while "COMPLETING" in (states := _states_of(id)) and time.monotonic() < end_s:
+            deadline_s = time.monotonic() + ENDING_S
+            while "COMPLETING" in (states := _states_of(id)) and time.monotonic() < deadline_s:
                 time.sleep(1.0)
             return bool(states) and all(map(_WITHOUT_PROCESSES.fullmatch, states))
         case ["pbs", id], _ if id[0].isdecimal():
@@ -47,18 +50,20 @@ def _states_of(id: str) -> list[str]:
     The last element of an array has the id of the array, so squeue also lists the other elements, which do not count.
     All components of a heterogeneous job count. If the job itself is not listed, every line counts.
     """
-    printed = _printed("squeue", "-h", "-t", "all", "-j", id, "-o", "%A %i %T")
-    own = re.findall(rf"(?m)^(?:{id} \S+|\d+ {id}\+\d+) (\w+)$", printed)
-    if not own and "Invalid job id" in printed:
+    output = _printed("squeue", "-h", "-t", "all", "-j", id, "-o", "%A %i %T")
+    states = re.findall(rf"(?m)^(?:{id} \S+|\d+ {id}\+\d+) (\w+)$", output)
+    if not states and "Invalid job id" in output:
         return ["COMPLETED"]
-    return own or [line.split()[-1] for line in printed.splitlines() if line.strip()]
+    return states or [line.split()[-1] for line in output.splitlines() if line.strip()]
 
 
 def _printed(*command: str) -> str:
     """Return all output of a command, or "" if the command is missing or does not answer."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith("SQUEUE_")}
     try:
-        done = subprocess.run(command, capture_output=True, text=True, errors="replace", timeout=ASK_S, env=environment)
+        process = subprocess.run(
+            command, capture_output=True, text=True, errors="replace", timeout=ASK_S, env=environment
+        )
     except (OSError, subprocess.TimeoutExpired):
         return ""
-    return done.stdout + done.stderr
+    return process.stdout + process.stderr

@@ -14,35 +14,38 @@ def log_floor(txn: Any, state: Any) -> int:
     return 0 if raw is None else unpack_consensus(unseal(b"consensus", raw, "state")).floor
 
 
-def save(txn: Any, db: Tables, made: Checkpoint) -> None:
+def save(txn: Any, db: Tables, checkpoint: Checkpoint) -> None:
     """Write a checkpoint's rows and delete the obsolete log entries, within the LMDB transaction `txn`."""
     floor = log_floor(txn, db.state)
-    for name, rows in made.rows.items():
+    for name, rows in checkpoint.rows.items():
         table = getattr(db, name)
         for key, packed in rows.items():
             if packed is None:
                 txn.delete(key, db=table)
             else:
                 put(txn, table, key, packed)
-    raise_format(txn, db.state, made.disk_format)
-    _delete_entries(txn, db, floor, made)
+
+    raise_format(txn, db.state, checkpoint.disk_format)
+    _delete_entries(txn, db, floor, checkpoint)
 
 
-def _delete_entries(txn: Any, db: Tables, floor: int, made: Checkpoint) -> None:
-    """Delete the log entries after index `floor` up to `made.floor`, except entries that hold messages or results.
+def _delete_entries(txn: Any, db: Tables, floor: int, checkpoint: Checkpoint) -> None:
+    """Delete the log entries after `floor` up to `checkpoint.floor`, except entries that hold messages or results.
 
     Later entries are kept for now. If one of them holds messages or results, it is listed in the table `pins`, so that
     a later checkpoint keeps it too.
     """
-    for index in sorted(made.used):
-        if index > made.floor:
+    for index in sorted(checkpoint.used):
+        if index > checkpoint.floor:
             txn.put(INDEX.pack(index), b"", db=db.pins)
-    for index in sorted(made.unused):
+
+    for index in sorted(checkpoint.unused):
         if index <= floor:
             txn.delete(INDEX.pack(index), db=db.log)
         else:
             txn.delete(INDEX.pack(index), db=db.pins)
-    for index in range(floor + 1, made.floor + 1):
-        row = INDEX.pack(index)
-        if not txn.delete(row, db=db.pins) and index not in made.used:
-            txn.delete(row, db=db.log)
+
+    for index in range(floor + 1, checkpoint.floor + 1):
+        key = INDEX.pack(index)
+        if not txn.delete(key, db=db.pins) and index not in checkpoint.used:
+            txn.delete(key, db=db.log)

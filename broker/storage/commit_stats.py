@@ -46,17 +46,19 @@ class CommitStats:
         counters = self.counters
         counters.commits += 1
         self._overlap_streak = self._overlap_streak + 1 if OVERLAP_MIN_MS <= ms <= OVERLAP_MAX_MS else 0
+
         # This inlines `Histogram.add`, because every message waits for a commit. The search starts at the last commit's
         # bucket, since most commits take about the same time.
         times = counters.commit_times
-        at = self._bucket
-        while ms > BOUNDS_MS[at]:
-            at += 1
-        while at and ms <= BOUNDS_MS[at - 1]:
-            at -= 1
-        self._bucket = at
-        times.counts[at] += 1
+        bucket = self._bucket
+        while ms > BOUNDS_MS[bucket]:
+            bucket += 1
+        while bucket and ms <= BOUNDS_MS[bucket - 1]:
+            bucket -= 1
+        self._bucket = bucket
+        times.counts[bucket] += 1
         times.sum_ms += ms
+
         if ms > counters.commit_max_ms:
             counters.commit_max_ms = round(ms, 1)
         if ms > SLOW_MS:

@@ -32,18 +32,20 @@ class Log(Protocol):
 class DamagedEntries:
     """The damaged entries of one data directory, which are listed in a file with one index per line."""
 
-    def __init__(self, folder: Path, log: Log) -> None:
+    def __init__(self, directory: Path, log: Log) -> None:
         self.replace_entry = log.replace_entry
         self._log = log
-        self._folder = folder
+        self._folder = directory
 
     def damaged(self) -> list[int]:
         """Return the listed entries that still exist and are still damaged."""
         listed = _read(self._folder)
-        found = [it for it in listed if self._log.raw_entry(it) is not None and self.sound_entry(it) is None]
-        if found != listed:
-            _write(self._folder, found)
-        return found
+        indexes = [
+            index for index in listed if self._log.raw_entry(index) is not None and self.sound_entry(index) is None
+        ]
+        if indexes != listed:
+            _write(self._folder, indexes)
+        return indexes
 
     def sound_entry(self, index: int) -> bytes | None:
         """Return the raw bytes of an entry, or None if it is deleted or damaged."""
@@ -61,8 +63,8 @@ class DamagedEntries:
             try:
                 log.load(replay(log.floor))
             except CorruptEntry as error:
-                behind = self._next_intact_entry(error, applied)
-                log = RaftLog(behind.index, behind.term, log.source, log.cache_bytes)
+                intact = self._next_intact_entry(error, applied)
+                log = RaftLog(intact.index, intact.term, log.source, log.cache_bytes)
             else:
                 return log
 
@@ -89,21 +91,21 @@ def is_sound(index: int, raw: bytes) -> bool:
     return True
 
 
-def record_damage(folder: Path, indexes: Iterable[int]) -> None:
+def record_damage(directory: Path, indexes: Iterable[int]) -> None:
     """Add these log indexes to the data directory's list of damaged entries."""
-    _write(folder, sorted({*_read(folder), *indexes}))
+    _write(directory, sorted({*_read(directory), *indexes}))
 
 
-def _read(folder: Path) -> list[int]:
+def _read(directory: Path) -> list[int]:
     with contextlib.suppress(FileNotFoundError):
         # Versions up to 0.1.0 did not sync this file, so a power cut could fill it with zero bytes.
-        lines = (folder / FILE).read_text(encoding="ascii", errors="replace").split()
+        lines = (directory / FILE).read_text(encoding="ascii", errors="replace").split()
         return sorted({int(line) for line in lines if line.isdecimal()})
     return []
 
 
-def _write(folder: Path, indexes: list[int]) -> None:
-    path = folder / FILE
+def _write(directory: Path, indexes: list[int]) -> None:
+    path = directory / FILE
     if not indexes:
         path.unlink(missing_ok=True)
         return

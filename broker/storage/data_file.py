@@ -68,37 +68,39 @@ class UnexpectedReadError(Unreadable):
     """Reading raised an exception that does not indicate damage, for example because of a bug."""
 
 
-def cannot_open(folder: Path, error: Exception) -> StartError:
+def cannot_open(directory: Path, error: Exception) -> StartError:
     """Build the error for data that cannot be opened. It advises discarding the data only in case of damage."""
     if isinstance(error, DAMAGE_ERRORS):
-        return StartError(f"the data in {folder} cannot be opened: {error}", REMEDY)
-    if is_full(folder):
-        return StartError(f"the data in {folder} cannot be opened, and its disk is full: {error}", make_room(folder))
+        return StartError(f"the data in {directory} cannot be opened: {error}", REMEDY)
+    if is_full(directory):
+        return StartError(
+            f"the data in {directory} cannot be opened, and its disk is full: {error}", make_room(directory)
+        )
     if isinstance(error, (RefusedBySystem, *SYSTEM_ERRORS)):
         return StartError(
-            f"the operating system does not let this process open the data in {folder}: {error}",
+            f"the operating system does not let this process open the data in {directory}: {error}",
             "keep the data, which may well be intact. If memory is short: storage.map_size reserves address space, "
             "so give a smaller one, or allow the process more (ulimit -v). Otherwise check the disk and its "
             "permissions",
         )
     return StartError(
-        f"an unexpected error occurred while opening the data in {folder}: {error}",
+        f"an unexpected error occurred while opening the data in {directory}: {error}",
         "keep the data, because this error does not show that anything is wrong with it. It may be a bug in Penstock "
         f"or in py-lmdb {lmdb.__version__}: try again, try the newest py-lmdb, and report the error",
     )
 
 
-def check_readable(folder: Path, everything: bool = False) -> None:
+def check_readable(directory: Path, everything: bool = False) -> None:
     """Test-read the data in a child process, and raise StartError if LMDB cannot read it.
 
     By default, only the parts needed at startup are read. Pass `everything=True` to read all tables.
     """
     try:
-        _check(folder / DATA, everything)
+        _check(directory / DATA, everything)
     except (RefusedBySystem, UnexpectedReadError) as error:
-        raise cannot_open(folder, error) from error
+        raise cannot_open(directory, error) from error
     except Unreadable as error:
-        raise StartError(f"{folder / DATA} is damaged: {error}", REMEDY) from error
+        raise StartError(f"{directory / DATA} is damaged: {error}", REMEDY) from error
 
 
 def _check(file: Path, everything: bool) -> None:
@@ -110,31 +112,33 @@ def _check(file: Path, everything: bool) -> None:
             f"{file} has format {data_format} of LMDB, and the installed py-lmdb {lmdb.__version__} cannot read it",
             "the data may well be intact: install the py-lmdb version that wrote it, or a newer one",
         )
+
     # The meta page with the higher transaction id is the valid one.
     *_, page_bytes, last_page, _ = max(metas, key=lambda meta: meta[-1])
-    counted = page_bytes * (last_page + 1)
+    expected_size = page_bytes * (last_page + 1)
     try:
-        run_in_child(lambda: _read(file, size, everything or size < counted))
+        run_in_child(lambda: _read(file, size, everything or size < expected_size))
     except (RefusedBySystem, UnexpectedReadError):
         raise
     except Unreadable as error:
-        if size < counted:
-            raise Unreadable(f"it has only {size} of {counted} bytes") from error
+        if size < expected_size:
+            raise Unreadable(f"it has only {size} of {expected_size} bytes") from error
         raise
 
 
 def _read_metas(raw: BinaryIO) -> tuple[int, list[tuple[int, ...]]]:
     """Return the file's LMDB format and the fields of its two meta pages. Raises Unreadable."""
     length = max(HEADERS.values()) + META.size
-    head = raw.read(length)
-    if len(head) < length:
-        raise Unreadable(f"it has only {len(head)} bytes")
+    first_page = raw.read(length)
+    if len(first_page) < length:
+        raise Unreadable(f"it has only {len(first_page)} bytes")
+
     for header_bytes in HEADERS.values():
-        first = META.unpack_from(head, header_bytes)
+        first = META.unpack_from(first_page, header_bytes)
         if first[0] == MAGIC:
             raw.seek(first[4])
-            other = raw.read(length)
-            if len(other) == length and (second := META.unpack_from(other, header_bytes))[0] == MAGIC:
+            second_page = raw.read(length)
+            if len(second_page) == length and (second := META.unpack_from(second_page, header_bytes))[0] == MAGIC:
                 return first[1], [first, second]
     raise Unreadable("it does not start like an LMDB data file")
 
@@ -147,7 +151,7 @@ def _has_engine(data_format: int) -> bool:
 @cache
 def engines() -> tuple[int, ...]:
     """Return the major LMDB versions that the installed py-lmdb includes."""
-    found = []
+    versions = []
     for major in ENGINES.values():
         try:
             lmdb.version(lib_version=major)
@@ -155,8 +159,8 @@ def engines() -> tuple[int, ...]:
             continue
         except TypeError:  # Before version 3, py-lmdb included only one LMDB version.
             return (lmdb.version()[0],)
-        found.append(major)
-    return tuple(found)
+        versions.append(major)
+    return tuple(versions)
 
 
 def _read(file: Path, size: int, everything: bool) -> None:
@@ -169,11 +173,13 @@ def _read(file: Path, size: int, everything: bool) -> None:
             # The data may come from a release that did not have this table.
             with contextlib.suppress(lmdb.NotFoundError):
                 tables[table] = env.open_db(table, create=False)
+
         with env.begin() as txn:
             for table in tables if everything else tables.keys() & {b"state"}:
                 _read_rows(txn.cursor(tables[table]))
             if b"log" in tables and (cursor := txn.cursor(tables[b"log"])).set_range(INDEX.pack(_floor(txn, tables))):
                 _read_rows(cursor)
+
         if not is_writable:
             return
         # Do not use a `with` block, because py-lmdb before version 3 would try to commit the aborted transaction at its
@@ -204,6 +210,7 @@ def run_in_child(work: Callable[[], None]) -> None:
         # Python warns that other threads may hold locks, but the child never takes any of those locks.
         warnings.simplefilter("ignore", DeprecationWarning)
         child = os.fork()
+
     if not child:
         code = UNEXPECTED_CODE
         try:
@@ -218,11 +225,13 @@ def run_in_child(work: Callable[[], None]) -> None:
             os.write(2, (f"{type(error).__name__}: {error}" if code == UNEXPECTED_CODE else str(error)).encode())
         finally:
             os._exit(code)
+
     os.close(writer)
     with open(reader, "rb") as output:
         message = output.read().decode(errors="replace").strip()
     _, status = os.waitpid(child, 0)
     code = os.waitstatus_to_exitcode(status)
+
     if code < 0:
         message = f"LMDB ended with {signal.Signals(-code).name}{message and ': '}{message}"
     if code == DAMAGE_CODE or -code in DAMAGE_SIGNALS:

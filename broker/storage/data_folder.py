@@ -51,37 +51,38 @@ class NoLock(OSError):
     """The file system does not support locking this file or directory."""
 
 
-def list_damage(folder: Path) -> str:
+def list_damage(directory: Path) -> str:
     """Return a hint on how to list the damage. It includes --data, so that the command checks this directory."""
-    return f"penstock check --data {shlex.quote(str(folder))} lists what is damaged"
+    return f"penstock check --data {shlex.quote(str(directory))} lists what is damaged"
 
 
-def give_up_damage(folder: Path) -> str:
+def give_up_damage(directory: Path) -> str:
     """Return the hint on how a single-node broker can recover from damaged data."""
     return (
-        f"restore a backup, or give up the damaged data: penstock check --set-aside --data {shlex.quote(str(folder))}"
+        "restore a backup, or give up the damaged data: "
+        f"penstock check --set-aside --data {shlex.quote(str(directory))}"
     )
 
 
-def make_room(folder: Path) -> str:
+def make_room(directory: Path) -> str:
     """Return the hint for a broker that cannot run because its disk or its user's quota is full."""
-    reserve = f" (you may delete {folder / RESERVE})" if (folder / RESERVE).exists() else ""
+    reserve = f" (you may delete {directory / RESERVE})" if (directory / RESERVE).exists() else ""
     return (
         f"keep the data directory: free some space on its disk or in your quota{reserve}, or move the whole directory "
         "to a disk with more room. Then start the broker again"
     )
 
 
-def refuse_other_host(folder: Path, is_locked_by_us: bool = False) -> None:
+def refuse_other_host(directory: Path, is_locked_by_us: bool = False) -> None:
     """Raise StartError if a process on another host may be using the directory."""
-    if not (folder / HOST).exists():
+    if not (directory / HOST).exists():
         return
-    if owner := other_owner(folder, is_locked_by_us or _is_only_read(folder)):
+    if owner := other_owner(directory, is_locked_by_us or _is_only_read(directory)):
         raise StartError(
-            f"the data directory {folder} is in use on the host {owner.host} (pid {owner.pid}), "
+            f"the data directory {directory} is in use on the host {owner.host} (pid {owner.pid}), "
             "unless that process has crashed",
             f"run this command on {owner.host}, or stop the broker there. If you are sure that it no longer runs: "
-            f"rm {shlex.quote(str(folder / HOST))}",
+            f"rm {shlex.quote(str(directory / HOST))}",
         )
 
 
@@ -95,16 +96,16 @@ def join_anew(node: int) -> str:
     )
 
 
-def check_data(folder: Path, hint: str = "") -> None:
+def check_data(directory: Path, hint: str = "") -> None:
     """Raise StartError unless the directory contains data and belongs to the current user."""
-    if not (folder / DATA).exists():
+    if not (directory / DATA).exists():
         raise StartError(
-            f"there is no data in {folder.absolute()}",
+            f"there is no data in {directory.absolute()}",
             hint
             or "give the data directory of a node with --data; a relative path, even in daemon.toml, is based on the "
             "working directory",
         )
-    _check_owner(folder)
+    _check_owner(directory)
 
 
 class FolderLock:
@@ -114,47 +115,50 @@ class FolderLock:
     well, because brokers up to version 0.1.0 lock only that file.
     """
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, directory: Path) -> None:
         """Create the directory if necessary, and lock it. Raises StartError if another process holds the lock."""
         self._descriptors: list[int] = []
-        self.host = HostRecord(folder)
+        self.host = HostRecord(directory)
         try:
-            is_new = not os.path.exists(folder)
-            make_folder(folder)
-            _check_owner(folder)
+            is_new = not os.path.exists(directory)
+            make_folder(directory)
+            _check_owner(directory)
             with contextlib.suppress(NoLock):  # NFS can lock files, but not directories.
-                self._lock(folder, os.O_RDONLY | os.O_DIRECTORY)
-            _check_use(folder)
-            _make_private(folder)
-            file = self._lock(folder / LOCK, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW)
-            refuse_other_host(folder, is_locked_by_us=True)
+                self._lock(directory, os.O_RDONLY | os.O_DIRECTORY)
+
+            _check_use(directory)
+            _make_private(directory)
+            file = self._lock(directory / LOCK, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW)
+            refuse_other_host(directory, is_locked_by_us=True)
+
             try:
                 self._sign(file)
             except OSError as error:
-                if error.errno not in FULL or not DiskReserve(folder).release():
+                if error.errno not in FULL or not DiskReserve(directory).release():
                     raise
-                sync_folder(folder)  # btrfs frees a deleted file's space only with its next commit.
+                sync_folder(directory)  # btrfs frees a deleted file's space only with its next commit.
                 self._sign(file)
-            if is_new and folder.name == DEFAULT_NAME:  # This directory is usually inside the user's project.
-                (folder / ".gitignore").touch(0o600)
-                (folder / ".gitignore").write_text("*\n", encoding="utf-8")
+
+            if is_new and directory.name == DEFAULT_NAME:  # This directory is usually inside the user's project.
+                (directory / ".gitignore").touch(0o600)
+                (directory / ".gitignore").write_text("*\n", encoding="utf-8")
         except BlockingIOError as error:
             self.close()
-            if _is_only_read(folder):
+            if _is_only_read(directory):
                 raise InUse(
-                    f"the data directory {folder} is being read by `penstock look`",
+                    f"the data directory {directory} is being read by `penstock look`",
                     "end that command, or leave its shell with `exit`",
                 ) from error
-            refuse_other_host(folder)
+            refuse_other_host(directory)
             raise InUse(
-                f"the data directory {folder} is in use by another broker (pid {_holder(folder)})",
+                f"the data directory {directory} is in use by another broker (pid {_holder(directory)})",
                 "stop that broker, or give another directory with --data",
             ) from error
         except OSError as error:
             self.close()
-            why = "it is a file" if folder.is_file() else f"{error.strerror}: {error.filename or folder}"
-            hint = make_room(folder) if error.errno in FULL else "give another with --data"
-            raise StartError(f"the data directory {folder} cannot be used: {why}", hint) from error
+            reason = "it is a file" if directory.is_file() else f"{error.strerror}: {error.filename or directory}"
+            hint = make_room(directory) if error.errno in FULL else "give another with --data"
+            raise StartError(f"the data directory {directory} cannot be used: {reason}", hint) from error
         except StartError:
             self.close()
             raise
@@ -193,10 +197,10 @@ class FolderLock:
         self.close()
 
 
-def _is_only_read(folder: Path) -> bool:
+def _is_only_read(directory: Path) -> bool:
     """Return whether the directory has only shared locks, which means that a reader holds it and not a broker."""
     try:
-        for path in filter(Path.exists, (folder, folder / LOCK)):
+        for path in filter(Path.exists, (directory, directory / LOCK)):
             descriptor = os.open(path, os.O_RDONLY)
             try:
                 fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
@@ -207,55 +211,55 @@ def _is_only_read(folder: Path) -> bool:
     return True
 
 
-def _holder(folder: Path) -> str:
+def _holder(directory: Path) -> str:
     try:
-        return (folder / LOCK).read_text().strip() or "unknown"
+        return (directory / LOCK).read_text().strip() or "unknown"
     except OSError:
         return "unknown"
 
 
-def _check_owner(folder: Path) -> None:
+def _check_owner(directory: Path) -> None:
     """Raise StartError if another user owns the directory. Files created by us would stop that user's broker."""
-    owner = folder.stat().st_uid
+    owner = directory.stat().st_uid
     if owner != os.geteuid():
         raise StartError(
-            f"the data directory {folder} belongs to {_user(owner)}, and this process runs as {_user(os.geteuid())}",
+            f"the data directory {directory} belongs to {_user(owner)}, and this process runs as {_user(os.geteuid())}",
             f"run the command as {_user(owner)}, or give the directory to the other user: chown -R",
         )
 
 
-def _user(number: int) -> str:
+def _user(uid: int) -> str:
     try:
-        return pwd.getpwuid(number).pw_name
+        return pwd.getpwuid(uid).pw_name
     except KeyError:
-        return f"user {number}"
+        return f"user {uid}"
 
 
-def _check_use(folder: Path) -> None:
+def _check_use(directory: Path) -> None:
     """Raise StartError if the directory has no data file but is not empty, because it was used for something."""
-    others = set(os.listdir(folder)) - AT_FIRST
-    if DATA in others or all(name.removesuffix(".new") in OF_JOINING for name in others):
+    other_files = set(os.listdir(directory)) - AT_FIRST
+    if DATA in other_files or all(name.removesuffix(".new") in OF_JOINING for name in other_files):
         return
-    if others & WHEN_USED:
+    if other_files & WHEN_USED:
         raise StartError(
-            f"{folder / DATA} is missing, although a broker has used this directory before",
+            f"{directory / DATA} is missing, although a broker has used this directory before",
             "put it back, or restore a backup; to start without data, remove the directory; a node of a cluster has to "
             "join again under a new id",
         )
     raise StartError(
-        f"{folder} has other files ({min(others)}), but no data", "give a new or an empty directory with --data"
+        f"{directory} has other files ({min(other_files)}), but no data", "give a new or an empty directory with --data"
     )
 
 
-def _make_private(folder: Path) -> None:
+def _make_private(directory: Path) -> None:
     """Restrict the directory and its files to their owner, whatever umask or release created them."""
-    opened: list[str] = []
-    for path in (folder, *folder.iterdir()):
+    exposed: list[str] = []
+    for path in (directory, *directory.iterdir()):
         mode = path.lstat().st_mode
         if (stat.S_ISREG(mode) or stat.S_ISDIR(mode)) and mode & OTHERS:
             path.chmod(stat.S_IMODE(mode) & ~OTHERS)
-            opened.append(path.name)
-    if opened and (folder / DATA).exists():
+            exposed.append(path.name)
+    if exposed and (directory / DATA).exists():
         logger.warning(
-            "other users had access to %s (%s): access is now restricted to its owner", folder, ", ".join(opened)
+            "other users had access to %s (%s): access is now restricted to its owner", directory, ", ".join(exposed)
         )

@@ -27,10 +27,10 @@ START_BYTES = 1 << 20
 logger = logging.getLogger("penstock.daemon")
 
 
-def is_full(folder: Path) -> bool:
-    """Return whether a small write to `folder` fails for lack of space. Unlike statvfs, this also detects a quota."""
+def is_full(directory: Path) -> bool:
+    """Return whether a small write to `directory` fails for lack of space. Unlike statvfs, this detects a quota."""
     try:
-        with tempfile.TemporaryFile(dir=folder) as file:
+        with tempfile.TemporaryFile(dir=directory) as file:
             file.write(os.urandom(PROBE_BYTES))  # Zeros might be compressed.
             file.flush()
             system.sync(file.fileno())
@@ -42,8 +42,8 @@ def is_full(folder: Path) -> bool:
 class DiskReserve:
     """Manages the reserve file of one data directory."""
 
-    def __init__(self, folder: Path) -> None:
-        self._path = folder / FILE
+    def __init__(self, directory: Path) -> None:
+        self._path = directory / FILE
         # Whether creating the reserve file has failed. It is not retried, because that would flood the log.
         self._is_refused = False
 
@@ -88,6 +88,7 @@ class DiskReserve:
     def _allocate(self, size: int) -> None:
         if self._is_refused or not system.CAN_PREALLOCATE:
             return
+
         try:
             self._path.unlink(missing_ok=True)  # A study that was closed has a smaller file.
             descriptor = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)

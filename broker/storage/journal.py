@@ -29,8 +29,8 @@ _FRONT: Final = struct.Struct(f">{RUN_BYTES}sII")
 
 
 class File(Protocol):
-    def write(self, data: bytes, at: int) -> bool:
-        """Write `data` at position `at`. Return False if the disk has no space for all of it."""
+    def write(self, data: bytes, position: int) -> bool:
+        """Write `data` at position `position`. Return False if the disk has no space for all of it."""
 
     def sync(self) -> None:
         """Make everything that was written durable."""
@@ -64,6 +64,7 @@ class Journal:
         """
         if sum(map(len, entries)) > RECORD_BYTES:
             return False
+
         if not self.records:
             self._first = index
         body = Packer().pack((self.records + 1, self._first, index, entries))
@@ -72,6 +73,7 @@ class Journal:
         record = _FRONT.pack(self._run, zlib.crc32(body), size) + body
         if end > self._size_bytes or not self._file.write(record, self._at):
             return False
+
         self.records = self.records + 1
         self._at = end + -end % BLOCK_BYTES
         return True
@@ -89,26 +91,26 @@ def read(content: bytes, run: bytes) -> Journaled:
     """
     records = 0
     entries = dict[int, bytes]()
-    for body in (body for its_run, body in _whole_records(content) if _is_of(run, its_run)):
-        records, first, index, some = unpackb(body)
+    for body in (body for record_run, body in _whole_records(content) if _is_of(run, record_run)):
+        records, first, index, record_entries = unpackb(body)
         entries |= dict.fromkeys(range(first + len(entries), index), b"")
-        entries.update(enumerate(some, index))
+        entries.update(enumerate(record_entries, index))
     return Journaled(records, entries)
 
 
 def _whole_records(content: bytes) -> Iterator[tuple[bytes, bytes]]:
     """Yield (random id from the header, body) for each journal record whose checksum matches."""
-    for at in range(0, len(content) - _FRONT.size, BLOCK_BYTES):
-        run, check, size = _FRONT.unpack_from(content, at)
-        start = at + _FRONT.size
-        if start + size <= len(content) and _is_whole(body := content[start : start + size], check):
+    for position in range(0, len(content) - _FRONT.size, BLOCK_BYTES):
+        run, checksum, size = _FRONT.unpack_from(content, position)
+        start = position + _FRONT.size
+        if start + size <= len(content) and _is_whole(body := content[start : start + size], checksum):
             yield run, body
 
 
-def _is_of(run: bytes, its_run: bytes) -> bool:
-    return its_run == run
+def _is_of(run: bytes, record_run: bytes) -> bool:
+    return record_run == run
 
 
-def _is_whole(body: bytes, check: int) -> bool:
+def _is_whole(body: bytes, checksum: int) -> bool:
     # Reject an empty body, because a block of zeros would look like one.
-    return bool(body) and zlib.crc32(body) == check
+    return bool(body) and zlib.crc32(body) == checksum

@@ -46,8 +46,8 @@ class JournalMissing(StartError):
 class JournalFile:
     """The journal file of one data directory. It is created on first use, and takes disk space only as needed."""
 
-    def __init__(self, folder: Path) -> None:
-        self.path = folder / JOURNAL
+    def __init__(self, directory: Path) -> None:
+        self.path = directory / JOURNAL
         self._descriptor = -1
         self._number = b""
 
@@ -69,20 +69,21 @@ class JournalFile:
             if error.errno not in (*NO_ROOM, errno.EMFILE, errno.ENFILE):
                 raise
             return False
+
         self._number = secrets.token_bytes(NUMBER_BYTES)
-        if not all(self._write(self._number, at) for at in NUMBER_AT):
+        if not all(self._write(self._number, position) for position in NUMBER_AT):
             self.remove()
             return False
         self.sync()
         sync_folder(self.path.parent)
         return True
 
-    def write(self, data: bytes, at: int) -> bool:
-        return self._write(data, BLOCK_BYTES + at)
+    def write(self, data: bytes, position: int) -> bool:
+        return self._write(data, BLOCK_BYTES + position)
 
-    def _write(self, data: bytes, at: int) -> bool:
+    def _write(self, data: bytes, position: int) -> bool:
         try:
-            return os.pwrite(self._descriptor, data, at) == len(data)
+            return os.pwrite(self._descriptor, data, position) == len(data)
         except OSError as error:
             if error.errno not in NO_ROOM:
                 raise
@@ -120,23 +121,26 @@ class JournalFile:
             self._descriptor = -1
 
 
-def content_of(folder: Path) -> bytes | None:
+def content_of(directory: Path) -> bytes | None:
     """Return the contents of the journal file, or None if there is none.
 
     A broker may be appending to the file, so its blocks are read from last to first. That way, if the result has a
     record, it also has all earlier records.
     """
     try:
-        with (folder / JOURNAL).open("rb", buffering=0) as file:
+        with (directory / JOURNAL).open("rb", buffering=0) as file:
             starts = range(0, os.fstat(file.fileno()).st_size, BLOCK_BYTES)
-            blocks = [os.pread(file.fileno(), BLOCK_BYTES, at).ljust(BLOCK_BYTES, b"\0") for at in reversed(starts)]
+            blocks = [
+                os.pread(file.fileno(), BLOCK_BYTES, position).ljust(BLOCK_BYTES, b"\0")
+                for position in reversed(starts)
+            ]
     except FileNotFoundError:
         return None
     return b"".join(reversed(blocks))
 
 
-def missing(folder: Path) -> JournalMissing:
-    path = folder / JOURNAL
+def missing(directory: Path) -> JournalMissing:
+    path = directory / JOURNAL
     problem = "is missing"
     remedy = "put it back"
     if path.exists():
@@ -150,39 +154,40 @@ def missing(folder: Path) -> JournalMissing:
     )
 
 
-def journaled(txn: Any, state: Any, folder: Path, content: bytes | None) -> Journaled:
+def journaled(txn: Any, state: Any, directory: Path, content: bytes | None) -> Journaled:
     """Return the entries from the journal `content` that follow the log in `txn`. Raises StartError or CorruptRow."""
     row = txn.get(RUN, db=state)
     if row is None:
         return Journaled(0, {})
-    if warn_if_given_up(folder, content):
+    if warn_if_given_up(directory, content):
         return Journaled(0, {})
-    named = bytes(unseal(RUN, row, "state"))
-    run = named[:RUN_BYTES]
-    places = _POSITION.iter_unpack(named[RUN_BYTES:])
-    if content is None or not all(content.startswith(run[:NUMBER_BYTES], at) for (at,) in places):
-        raise missing(folder)
+
+    reference = bytes(unseal(RUN, row, "state"))
+    run = reference[:RUN_BYTES]
+    positions = _POSITION.iter_unpack(reference[RUN_BYTES:])
+    if content is None or not all(content.startswith(run[:NUMBER_BYTES], position) for (position,) in positions):
+        raise missing(directory)
     return read(content, run)
 
 
-def warn_if_given_up(folder: Path, content: bytes | None) -> bool:
+def warn_if_given_up(directory: Path, content: bytes | None) -> bool:
     """Return whether an operator has marked the journal as lost, and log a warning if so."""
     is_given_up = content is not None and content.rstrip(b"\0").strip() == GIVEN_UP.encode()
     if is_given_up:
-        logger.warning("%s was given up: the changes that were only in this journal are lost", folder / JOURNAL)
+        logger.warning("%s was given up: the changes that were only in this journal are lost", directory / JOURNAL)
     return is_given_up
 
 
-def entries_behind(txn: Any, state: Any, folder: Path) -> dict[int, bytes]:
+def entries_behind(txn: Any, state: Any, directory: Path) -> dict[int, bytes]:
     """Return the log entries that exist only in a stopped node's journal, by index, without changing anything.
 
     Raises StartError or CorruptRow.
     """
-    return journaled(txn, state, folder, content_of(folder)).entries
+    return journaled(txn, state, directory, content_of(directory)).entries
 
 
-def take_over(txn: Any, state: Any, log: Any, found: Journaled) -> None:
+def take_over(txn: Any, state: Any, log: Any, journaled: Journaled) -> None:
     """Copy a journal's entries into the data file, and remove the data file's reference to the journal."""
-    for index, raw in found.entries.items():
+    for index, raw in journaled.entries.items():
         txn.put(INDEX.pack(index), raw, db=log)
     txn.delete(RUN, db=state)

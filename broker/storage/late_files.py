@@ -18,8 +18,8 @@ logger = logging.getLogger("penstock.daemon")
 class LateFiles:
     """Writes files in the data directory, retrying while the disk is full. The main loop calls `look` regularly."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
+    def __init__(self, directory: Path) -> None:
+        self.folder = directory
         self._due: dict[str, bytes] = {}  # The contents that could not be written yet, by file name.
 
     def write(self, name: str, text: str) -> bool:

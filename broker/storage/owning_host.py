@@ -33,17 +33,19 @@ class Owner(NamedTuple):
     batch_job: str = ""  # See `batch_jobs.own_job`.
 
 
-def other_owner(folder: Path, is_lock_free: bool) -> Owner | None:
-    """Return the process on another host that may still be using `folder`, or None if there is none.
+def other_owner(directory: Path, is_lock_free: bool) -> Owner | None:
+    """Return the process on another host that may still be using `directory`, or None if there is none.
 
     `is_lock_free` says whether this machine sees no other broker's lock on the directory.
     """
-    disk = file_system_of(folder)
-    if not disk.is_shared or (owner := _read(folder)) is None or owner.host == socket.gethostname():
+    disk = file_system_of(directory)
+    if not disk.is_shared or (owner := _read(directory)) is None or owner.host == socket.gethostname():
         return None
+
     # FUSE may number the inodes differently on each machine.
-    if not disk.is_fuse and owner.inode != (folder / HOST).stat().st_ino:
+    if not disk.is_fuse and owner.inode != (directory / HOST).stat().st_ino:
         return None
+
     boot, pid_namespace = system.namespace("pid")
     is_same_kernel = bool(boot) and owner.boot == boot
     if disk.has_global_locks and owner.has_global_locks and (is_lock_free or is_same_kernel):
@@ -56,8 +58,8 @@ def other_owner(folder: Path, is_lock_free: bool) -> Owner | None:
 class HostRecord:
     """This process's claim to a data directory."""
 
-    def __init__(self, folder: Path) -> None:
-        self._folder = folder
+    def __init__(self, directory: Path) -> None:
+        self._folder = directory
         self._mine: Owner | None = None
 
     def write(self) -> None:
@@ -67,15 +69,16 @@ class HostRecord:
         path.unlink(missing_ok=True)
         if not disk.is_shared:
             return
+
         with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="utf-8") as file:
             inode = os.fstat(file.fileno()).st_ino
-            mine = Owner(socket.gethostname(), os.getpid(), *system.namespace("pid"), disk.has_global_locks, inode)
-            mine = mine._replace(batch_job=own_job())
-            json.dump(mine._asdict(), file)
+            owner = Owner(socket.gethostname(), os.getpid(), *system.namespace("pid"), disk.has_global_locks, inode)
+            owner = owner._replace(batch_job=own_job())
+            json.dump(owner._asdict(), file)
             file.flush()
             system.sync(file.fileno())
         sync_folder(self._folder)
-        self._mine = mine
+        self._mine = owner
 
     def is_lost(self) -> bool:
         """Return whether the record has been deleted, or replaced by another host."""
@@ -87,9 +90,9 @@ class HostRecord:
         self._mine = None
 
 
-def _read(folder: Path) -> Owner | None:
+def _read(directory: Path) -> Owner | None:
     # A power cut can leave an incomplete record, and then its writer is gone.
     with contextlib.suppress(FileNotFoundError, ValueError, TypeError, KeyError):
-        found = json.loads((folder / HOST).read_bytes())
-        return Owner(**{name: found[name] for name in Owner._fields if name in found})
+        fields = json.loads((directory / HOST).read_bytes())
+        return Owner(**{name: fields[name] for name in Owner._fields if name in fields})
     return None

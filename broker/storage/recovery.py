@@ -66,31 +66,32 @@ class Start(NamedTuple):
         return raft
 
 
-def recover(disk: Disk, first: Members, cache_bytes: int, folder: Path | None) -> Start:
+def recover(disk: Disk, initial_members: Members, cache_bytes: int, directory: Path | None) -> Start:
     """Load a node's data from disk. Raises CorruptEntry or CorruptRow.
 
-    `first` gives the members to use if the log names none. `folder` is the data directory of a cluster node, whose
-    damaged entries can be repaired. It is None for a single node.
+    `initial_members` gives the members to use if the log names none. `directory` is the data directory of a cluster
+    node, whose damaged entries can be repaired. It is None for a single node.
     """
     saved = disk.saved_state()
     state_machine = _restore(disk, saved)
-    known = None if saved.consensus is None else checkpoint.unpack_consensus(saved.consensus)
+    consensus = None if saved.consensus is None else checkpoint.unpack_consensus(saved.consensus)
     # Until the first election, the configuration decides who the members are, even if a checkpoint has been written.
-    if known is None or (not known.floor and saved.hard == HardState(0, 0)):
-        known = checkpoint.Consensus(0, 0, [(0, first)])
-        if folder is not None and not first.learners:
+    if consensus is None or (not consensus.floor and saved.hard == HardState(0, 0)):
+        consensus = checkpoint.Consensus(0, 0, [(0, initial_members)])
+        if directory is not None and not initial_members.learners:
             # Save the initial members, so that later changes to the configuration cannot change them. Otherwise a node
             # that was down might be configured with nodes that have no vote yet, and be elected by them even though it
             # lacks committed entries.
-            disk.keep_members(checkpoint.pack_consensus(known))
-    log = RaftLog(known.floor, known.term, disk.entries, cache_bytes)
-    scan = _LogScan(disk.replay, known.history)
-    if folder is not None:
-        log = DamagedEntries(folder, disk).load_log(log, scan.replay, state_machine.state.applied)
+            disk.keep_members(checkpoint.pack_consensus(consensus))
+
+    log = RaftLog(consensus.floor, consensus.term, disk.entries, cache_bytes)
+    scan = _LogScan(disk.replay, consensus.history)
+    if directory is not None:
+        log = DamagedEntries(directory, disk).load_log(log, scan.replay, state_machine.state.applied)
     else:
         log.load(scan.replay(log.floor))
     log.commit = log.applied = state_machine.state.applied
-    return Start(state_machine, saved, log, known.history)
+    return Start(state_machine, saved, log, consensus.history)
 
 
 def load_state_machine(disk: Disk) -> StateMachine:
@@ -104,13 +105,15 @@ def _restore(disk: CheckpointReader, saved: SavedState) -> StateMachine:
     return state_machine
 
 
-def first_members(nodes: Iterable[int], me: int, joins: bool) -> Members:
+def first_members(nodes: Iterable[int], local_node: int, is_joining: bool) -> Members:
     """Return the cluster members according to the configuration, for a log without membership changes.
 
-    If `joins` is true, this node is a learner, which cannot vote yet.
+    If `is_joining` is true, this node is a learner, which cannot vote yet.
     """
-    voters = tuple(sorted(nodes)) or (me,)
-    return Members(tuple(node for node in voters if node != me), (me,)) if joins else Members(voters)
+    voters = tuple(sorted(nodes)) or (local_node,)
+    return (
+        Members(tuple(node for node in voters if node != local_node), (local_node,)) if is_joining else Members(voters)
+    )
 
 
 class _LogScan:

@@ -44,7 +44,7 @@ class Tables(NamedTuple):
     extents: Any  # Maps ranges of offsets to the log entries that hold their messages.
     outcomes: Any  # An index of finished jobs by offset, with values (first offset, count, log index).
     steps: Any  # The outcomes of the jobs that each log entry finished, keyed by log index.
-    state: Any  # One row per queue ("q...") and session ("s..."), plus "meta", "consensus" and OWN_ROWS.
+    state: Any  # One row per queue ("q...") and session ("s..."), plus "meta", "consensus" and LOCAL_ROWS.
     # The indexes of log entries that hold messages or results, and so must be kept when old entries are deleted.
     pins: Any
     job_records: Any  # The progress, log lines and failures of jobs, keyed by offset.
@@ -79,20 +79,21 @@ def saved_state(rows: Mapping[bytes, bytes]) -> SavedState:
     )
 
 
-def check_format(txn: Any, state: Any, folder: Path) -> None:
+def check_format(txn: Any, state: Any, directory: Path) -> None:
     """Raise StartError for an unknown disk format. In a new directory, set the format and the disk identity."""
-    refuse_unknown(txn, state, folder)
+    refuse_unknown(txn, state, directory)
     raise_format(txn, state, PROTOCOLS[1].disk_format)
     if txn.get(b"disk", db=state) is None:
         put_new_disk_number(txn, state)
 
 
-def refuse_unknown(txn: Any, state: Any, folder: Path) -> None:
+def refuse_unknown(txn: Any, state: Any, directory: Path) -> None:
     """Raise StartError if a later release has written the data."""
-    found = txn.get(b"format", db=state)
-    if found is not None and bytes(found) not in [b"%d" % known for known in FORMATS]:
+    disk_format = txn.get(b"format", db=state)
+    if disk_format is not None and bytes(disk_format) not in [b"%d" % supported for supported in FORMATS]:
         raise StartError(
-            f"{folder} has disk format {bytes(found).decode(errors='replace')}, and this version reads up to {FORMAT}",
+            f"{directory} has disk format {bytes(disk_format).decode(errors='replace')}, "
+            f"and this version reads up to {FORMAT}",
             "start the version that wrote it, or give another data directory",
         )
 
@@ -138,11 +139,11 @@ def seal(key: bytes, packed: bytes) -> bytes:
     return zlib.crc32(packed, zlib.crc32(key)).to_bytes(4, "big") + packed
 
 
-def unseal(key: Raw, raw: Raw, what: str) -> Raw:
+def unseal(key: Raw, raw: Raw, table: str) -> Raw:
     """Verify a row's checksum and return the row without it. Raises CorruptRow."""
     packed = raw[4:]
     if zlib.crc32(packed, zlib.crc32(key)) != int.from_bytes(raw[:4], "big"):
-        raise CorruptRow(f"the {what} row {bytes(key).hex()} is corrupt: the checksum does not match")
+        raise CorruptRow(f"the {table} row {bytes(key).hex()} is corrupt: the checksum does not match")
     return packed
 
 
@@ -160,15 +161,16 @@ def read(cursor: Any, table: str, start: bytes, end: bytes, limit: int, is_rever
     """Read and verify a range of rows, as described in `CheckpointReader.rows`. Raises CorruptRow."""
     if is_reverse:
         step = cursor.prev
-        more = cursor.prev() if cursor.set_range(end) else cursor.last()
+        has_row = cursor.prev() if cursor.set_range(end) else cursor.last()
     else:
         step = cursor.next
-        more = cursor.set_range(start)
-    found: list[tuple[bytes, bytes]] = []
+        has_row = cursor.set_range(start)
+
+    rows: list[tuple[bytes, bytes]] = []
     size = 0
-    while more and len(found) < limit and size < READ_BYTES and start <= (key := bytes(cursor.key())) < end:
+    while has_row and len(rows) < limit and size < READ_BYTES and start <= (key := bytes(cursor.key())) < end:
         value = bytes(unseal(key, cursor.value(), table))
-        found.append((key, value))
+        rows.append((key, value))
         size += len(value)
-        more = step()
-    return found
+        has_row = step()
+    return rows

@@ -99,15 +99,17 @@ class SnapshotExport:
         position = self._positions[number - 1]
         if position.table == len(TABLES):
             return msgpack.packb((position.records, position.digest)), True
-        payload, following = self._cut(position)
+
+        payload, next_position = self._cut(position)
         if number == len(self._positions):
-            self._positions.append(following)
+            self._positions.append(next_position)
         return payload, False
 
     def _cut(self, position: _Position) -> tuple[bytes, _Position]:
         parts: list[bytes] = []
         size = count = 0
         table, start, records, digest = position
+
         while table < len(TABLES):
             cursor = self._txn.cursor(self._dbs[table])
             if cursor.set_range(start):
@@ -125,5 +127,6 @@ class SnapshotExport:
                     count += 1
             table = table + 1
             start = b""
+
         payload = b"".join(parts)
         return payload, _Position(table, b"", records + count, chain(digest, payload))

@@ -36,14 +36,15 @@ class NoRoom(Exception):
 class SnapshotImport:
     """A snapshot that is being received. It has no effect before it is installed."""
 
-    def __init__(self, data: Path, used_bytes: int) -> None:
-        """Prepare to receive about `used_bytes` into the data directory `data`. Raises NoRoom."""
-        clear(data)
-        disk = os.statvfs(data)
+    def __init__(self, data_directory: Path, used_bytes: int) -> None:
+        """Prepare to receive about `used_bytes` into the data directory `data_directory`. Raises NoRoom."""
+        clear(data_directory)
+        disk = os.statvfs(data_directory)
         free_bytes = disk.f_bavail * disk.f_frsize
         if used_bytes > free_bytes:
-            raise NoRoom(f"it needs {used_bytes} bytes, and {free_bytes} are free in {data}")
-        self.folder = data / INCOMING
+            raise NoRoom(f"it needs {used_bytes} bytes, and {free_bytes} are free in {data_directory}")
+
+        self.folder = data_directory / INCOMING
         self.folder.mkdir(0o700)
         # Always use LMDB 0.9, whatever this environment prefers, because all releases of Penstock can read it.
         engine: dict[str, Any] = {"lib_version": 0} if engines() == (0, 1) else {}
@@ -51,6 +52,7 @@ class SnapshotImport:
             str(self.folder), map_size=MAP_BYTES, max_dbs=16, sync=True, metasync=True, writemap=False, mode=0o600,
             **engine,
         )  # fmt: skip
+
         self._dbs = [self._env.open_db(table) for table in TABLES]
         self._state = self._dbs[TABLES.index(b"state")]
         self._page_bytes = int(self._env.stat()["psize"])
@@ -64,16 +66,16 @@ class SnapshotImport:
         """Write one piece's records in one transaction, and return their count. Raises BadSnapshot or NoRoom."""
         self._make_room(len(payload))
         view = memoryview(payload)
-        at = records = 0
+        position = records = 0
         with self._env.begin(write=True) as txn:
             try:
-                while at < len(view):
-                    table, key_length, value_length = RECORD.unpack_from(view, at)
-                    value_at = at + RECORD.size + key_length
-                    key = bytes(view[at + RECORD.size : value_at])
-                    at = value_at + value_length
-                    value = view[value_at:at]
-                    if at > len(view) or (TABLES[table] == b"state" and key in OWN_ROWS):
+                while position < len(view):
+                    table, key_length, value_length = RECORD.unpack_from(view, position)
+                    value_start = position + RECORD.size + key_length
+                    key = bytes(view[position + RECORD.size : value_start])
+                    position = value_start + value_length
+                    value = view[value_start:position]
+                    if position > len(view) or (TABLES[table] == b"state" and key in OWN_ROWS):
                         raise BadSnapshot(f"record {key.hex()} must not be in a snapshot")
                     check(TABLES[table], key, value)
                     if not txn.put(key, value, db=self._dbs[table], append=True):
@@ -91,6 +93,7 @@ class SnapshotImport:
         self._ahead = self._ahead or SpaceAhead(self.file, file_bytes)
         if not self._ahead.keep(file_bytes, 2 * size):
             raise NoRoom(f"the disk of {self.folder.parent} has filled up meanwhile")
+
         needed = file_bytes + 2 * size + MAP_BYTES // 2
         if needed > info["map_size"]:
             self._env.set_mapsize(needed + max(MAP_BYTES, info["map_size"] // 4))
@@ -101,16 +104,17 @@ class SnapshotImport:
             rows: dict[bytes, Any] = {key: txn.get(key, db=self._state) for key in (b"meta", b"consensus")}
         if None in rows.values():
             raise BadSnapshot("it has no checkpoint")
+
         meta, consensus = (unseal(key, raw, "state") for key, raw in rows.items())
         applied = msgpack.unpackb(meta)["applied"]
         if applied != index:
             raise BadSnapshot(f"it ends with entry {applied}, not with {index} as announced")
         return unpack_consensus(consensus).history[-1][1]
 
-    def seal(self, own: Mapping[bytes, bytes]) -> None:
+    def seal(self, local_rows: Mapping[bytes, bytes]) -> None:
         """Add this node's local rows, such as its vote, and close the file, which is then ready to be installed."""
         with self._env.begin(write=True) as txn:
-            for key, row in own.items():
+            for key, row in local_rows.items():
                 txn.put(key, row, db=self._state)
             if (meta := txn.get(b"meta", db=self._state)) is not None:
                 raise_format(txn, self._state, format_of(unseal(b"meta", meta, "state")))
@@ -128,7 +132,7 @@ class SnapshotImport:
         self._env.close()
 
 
-def clear(data: Path) -> None:
+def clear(data_directory: Path) -> None:
     """Delete an unfinished snapshot from the data directory, if there is one."""
-    if (data / INCOMING).exists():
-        shutil.rmtree(data / INCOMING)
+    if (data_directory / INCOMING).exists():
+        shutil.rmtree(data_directory / INCOMING)

@@ -38,14 +38,15 @@ class SpaceAhead:
         # Whether the file system refuses space that statvfs reports as free, which is how a quota shows.
         self.is_refused = False
 
-    def keep(self, used_bytes: int, more_bytes: int = 0) -> bool:
-        """Preallocate `more_bytes` after the first `used_bytes`, plus the usual margin.
+    def keep(self, used_bytes: int, extra_bytes: int = 0) -> bool:
+        """Preallocate `extra_bytes` after the first `used_bytes`, plus the usual margin.
 
         Returns False if the disk does not have that much space.
         """
-        missing_bytes = used_bytes + more_bytes - self.enough_bytes
+        missing_bytes = used_bytes + extra_bytes - self.enough_bytes
         if missing_bytes <= 0 and not self.is_refused:
             return True
+
         disk = os.statvfs(self._descriptor)
         size = max(0, missing_bytes) + self.margin_bytes  # Allocate more than is missing, so that allocations are rare.
         if disk.f_bavail * disk.f_frsize < size + self.margin_bytes:
@@ -60,6 +61,7 @@ class SpaceAhead:
             self.enough_bytes = 1 << 62
             logger.info("this file system cannot preallocate space for the data: %s", os.strerror(error_number))
             return True
+
         self.end_bytes += size
         self.enough_bytes += size
         return True

@@ -73,7 +73,7 @@ class Store:
 
     def __init__(
         self,
-        folder: Path,
+        directory: Path,
         map_size_bytes: int,
         durability: str = "fsync",
         turn_bytes_max: int = 0,
@@ -83,8 +83,8 @@ class Store:
 
         `turn_bytes_max` is the most bytes that one iteration of the main loop may write.
         """
-        self.folder = folder
-        self._data = folder / DATA
+        self.folder = directory
+        self._data = directory / DATA
         self.limit_bytes = map_size_bytes
         self.durability = durability
         self.turn_bytes_max = turn_bytes_max
@@ -93,35 +93,40 @@ class Store:
         # transport shares.
         self.encoded: Callable[[Entry], bytes] = encode
         self._export: SnapshotExport | None = None
-        self._journal_file = JournalFile(folder)
+        self._journal_file = JournalFile(directory)
         # Writes the journal's records until the next LMDB commit. It is None while no journal is in use.
         self._journal: Journal | None = None
         self._flusher: Flusher | None = None  # Only the nodes of a cluster have one.
         self._is_flushing = False  # Whether the flusher has the journal's latest record.
         # Whether a write has failed. The open LMDB transaction is then lost, and only the journal has its entries.
         self._has_failed = False
-        self._lock = FolderLock(folder)
+
+        self._lock = FolderLock(directory)
         try:
-            clear(folder)  # Delete any unfinished snapshot that the previous process left.
-            (folder / "incarnation").unlink(missing_ok=True)  # Versions up to 0.1.0 counted their starts in this file.
-            if (folder / DATA).exists():
-                check_readable(folder)
+            clear(directory)  # Delete any unfinished snapshot that the previous process left.
+            (directory / "incarnation").unlink(
+                missing_ok=True
+            )  # Versions up to 0.1.0 counted their starts in this file.
+            if (directory / DATA).exists():
+                check_readable(directory)
             else:
                 # Create the file atomically. LMDB itself does not, so a power cut could leave a new file that it
                 # refuses to open.
-                self._put_in_place(SnapshotImport(folder, 0), {})
-            self.reserve = DiskReserve(folder)
+                self._put_in_place(SnapshotImport(directory, 0), {})
+            self.reserve = DiskReserve(directory)
             self.reserve.keep()
             self._open(map_size_bytes)
         except BaseException:
             self._lock.close()
             raise
+
         try:
             self._empty_journal()
         except BaseException:
             self._has_failed = True
             self.close()
             raise
+
         # The value of `write_number` at startup, before this process has written anything.
         self.opened = self.write_number
 
@@ -134,17 +139,20 @@ class Store:
             )  # fmt: skip
         except lmdb.Error as error:
             raise cannot_open(self.folder, error) from error
+
         self._inode = self._data.stat().st_ino
         self._env.reader_check()
         self._dbs = Tables(*[self._env.open_db(table) for table in TABLES])
         self._log = self._dbs.log
         self._state = self._dbs.state
         self._page_bytes = int(self._env.stat()["psize"])
+
         self._read: Any = None
         self._write: Any = None  # The write transaction, which stays open between LMDB commits.
         self._open_bytes = 0  # The size of the entries in the open write transaction.
         self._owed_bytes = 0  # The size of the entries whose payloads the next checkpoint writes again, as rows.
         self._reports: dict[int, DiskReport] = {}  # The other nodes' disk reports, to be saved with the next commit.
+
         try:
             with self._env.begin(write=True) as txn:
                 rows.check_format(txn, self._state, self.folder)
@@ -153,6 +161,7 @@ class Store:
         except BaseException:
             self._env.close()
             raise
+
         self._ahead = SpaceAhead(self._data, self._file_bytes())
         self._keep_margin(self._file_bytes())
 
@@ -168,10 +177,10 @@ class Store:
         self.grow()
         with self.transaction() as (txn, _):
             if txn.get(RUN, db=self._state) is not None:
-                found = journaled(txn, self._state, self.folder, content_of(self.folder))
-                take_over(txn, self._state, self._log, found)
-                self._count_writes(txn, found.records - 1)
-                logger.info("the broker was not stopped cleanly: log entries in its journal: %d", len(found.entries))
+                journal = journaled(txn, self._state, self.folder, content_of(self.folder))
+                take_over(txn, self._state, self._log, journal)
+                self._count_writes(txn, journal.records - 1)
+                logger.info("the broker was not stopped cleanly: log entries in its journal: %d", len(journal.entries))
             else:
                 self._journal_file.set_aside()
         self._journal_file.remove()
@@ -193,12 +202,12 @@ class Store:
 
     def saved_state(self) -> SavedState:
         """Read Raft's term and vote, and the rows of the last checkpoint. `replay` reads the log that follows."""
-        found = {
+        state_rows = {
             bytes(key): bytes(unseal(key, raw, "state"))
             for key, raw in self._txn().cursor(self._state)
             if key not in (b"format", b"writes")
         }
-        return rows.saved_state(found)
+        return rows.saved_state(state_rows)
 
     def keep_disks(self, disks: Mapping[int, int]) -> None:
         """Save the ids of all nodes' data directories. Do this before handling any message that relies on them."""
@@ -261,8 +270,8 @@ class Store:
         """
         if self._read is not None:
             self._end_read()
-        is_plain = has_only_entries(writes)
-        is_empty = is_plain and not writes.entries
+        may_journal = has_only_entries(writes)
+        is_empty = may_journal and not writes.entries
         if self._is_flushing:
             if is_empty and may_flush_later:
                 return False
@@ -282,15 +291,16 @@ class Store:
                 self._open_bytes += len(raw)
                 if type(entry.command) is SetProtocol:
                     rows.raise_protocol(txn, self._state, entry.command.protocol)
-                    is_plain = False
+                    may_journal = False
                 elif type(entry.command) is SaveValue or (type(entry.command) is Transact and entry.command.puts):
                     self._owed_bytes += len(raw)
+
             if writes.hard is not None:
                 put(txn, self._state, b"hard", msgpack.packb(writes.hard))
             if self._reports:
                 put(txn, self._state, b"reports", msgpack.packb(sorted(self._reports.items())))
                 self._reports = {}
-                is_plain = False
+                may_journal = False
             if writes.checkpoint is not None:
                 save(txn, self._dbs, writes.checkpoint)
                 self._open_bytes = self._open_bytes + self._owed_bytes
@@ -302,7 +312,8 @@ class Store:
                 if txn.delete(INDEX.pack(index), db=self._log):
                     txn.put(INDEX.pack(index), raw, db=self._log)
                     self._open_bytes += len(raw)
-            if is_plain and self._journal is not None and self._journal.add(writes.entries[0].index, encoded):
+
+            if may_journal and self._journal is not None and self._journal.add(writes.entries[0].index, encoded):
                 if may_flush_later and self._flusher is not None and self.commits.favours_overlap:
                     self._flusher.start(self._journal)
                     self._is_flushing = True
@@ -384,18 +395,21 @@ class Store:
                 f"{self.folder / HOST} was removed or replaced, so another host may be using the data directory",
                 "make sure that only one broker uses the directory, and run `penstock check` before you start it again",
             )
+
         try:
-            is_there = self._data.stat().st_ino == self._inode
+            is_data_in_place = self._data.stat().st_ino == self._inode
         except FileNotFoundError:
-            is_there = False
-        if not is_there or not self._journal_file.is_in_place():
-            what = f"{self._journal_file.path} was removed, cut short" if is_there else f"{self._data} was removed"
+            is_data_in_place = False
+        if not is_data_in_place or not self._journal_file.is_in_place():
+            problem = (
+                f"{self._journal_file.path} was removed, cut short" if is_data_in_place else f"{self._data} was removed"
+            )
             raise StartError(
-                f"{what} or replaced, or its directory was moved, while a broker used it",
+                f"{problem} or replaced, or its directory was moved, while a broker used it",
                 "the broker stops, because it would otherwise confirm changes that get lost; "
                 + (
                     "start it again: it has saved the journal's contents"
-                    if is_there
+                    if is_data_in_place
                     else "put the directory back, and start it again"
                 ),
             )
@@ -423,13 +437,13 @@ class Store:
 
     def entries(self, first: int, last: int, bytes_max: int) -> list[Entry]:
         """Return about `bytes_max` bytes of the entries from `first` to `last`, at least one. Raises CorruptEntry."""
-        found: list[Entry] = []
+        entries: list[Entry] = []
         for index in range(first, last + 1):
-            found.append(decode(index, self._raw(index)))
-            bytes_max -= len(found[-1].payload) + LOGGED_BYTES
+            entries.append(decode(index, self._raw(index)))
+            bytes_max -= len(entries[-1].payload) + LOGGED_BYTES
             if bytes_max <= 0:
                 break
-        return found
+        return entries
 
     def _raw(self, index: int) -> bytes:
         raw = self.raw_entry(index)
@@ -493,16 +507,18 @@ class Store:
         self.flush()
         self._end_read()
         self._end_export()
+
         with self._env.begin() as txn:
-            own = {key: row for key in OWN_ROWS if (row := txn.get(key, db=self._state)) is not None}
-        own[b"writes"] = seal(b"writes", msgpack.packb(self.write_number))
+            local_rows = {key: row for key in OWN_ROWS if (row := txn.get(key, db=self._state)) is not None}
+        local_rows[b"writes"] = seal(b"writes", msgpack.packb(self.write_number))
+
         self._ahead.close()
         self._env.close()
-        self._put_in_place(snapshot_import, own)
+        self._put_in_place(snapshot_import, local_rows)
         self._open(self.limit_bytes)
 
-    def _put_in_place(self, snapshot_import: SnapshotImport, own: Mapping[bytes, bytes]) -> None:
-        snapshot_import.seal(own)
+    def _put_in_place(self, snapshot_import: SnapshotImport, local_rows: Mapping[bytes, bytes]) -> None:
+        snapshot_import.seal(local_rows)
         sync_folder(snapshot_import.folder)
         # This rename switches atomically from the old data to the new. LMDB's other file holds only locks, which each
         # process recreates.
@@ -531,32 +547,34 @@ class Store:
 
         Also preallocate `next_bytes`, if the disk has that much space.
         """
-        is_kept = self._keep(next_bytes)
-        free, at_end, reserve = self._disk_room()
+        is_preallocated = self._keep(next_bytes)
+        free_bytes, end_bytes, reserve_bytes = self._disk_room()
         # A write may take only half of the last space at the end, so that smaller writes can go on in the free pages.
-        in_one_piece = max(at_end - reserve, self._usable(at_end) // 2)
-        room = max(0, min(int(self.limit_bytes * FULL) - self.used_bytes(), free - reserve, in_one_piece))
-        if not is_kept:
-            self._keep(min(room, next_bytes))
-        return room
+        in_one_piece = max(end_bytes - reserve_bytes, self._usable(end_bytes) // 2)
+        available_bytes = max(
+            0, min(int(self.limit_bytes * FULL) - self.used_bytes(), free_bytes - reserve_bytes, in_one_piece)
+        )
+        if not is_preallocated:
+            self._keep(min(available_bytes, next_bytes))
+        return available_bytes
 
     def _keep(self, size: int) -> bool:
         return self._ahead.keep(self._file_bytes(), self._open_bytes + self._owed_bytes + size)
 
-    def _usable(self, at_end: int) -> int:
+    def _usable(self, end_bytes: int) -> int:
         """Return how much of the space at the end of the file entries may take. The rest is for checkpoints."""
-        return at_end - self._ahead.margin_bytes // 4
+        return end_bytes - self._ahead.margin_bytes // 4
 
     def can_write(self, size: int) -> bool:
         """Return whether `size` more bytes fit on the disk and into LMDB's map, even if no free page can be reused."""
-        in_map = self._env.info()["map_size"] - self._file_bytes() - self._open_bytes - self._owed_bytes
-        return size <= self._usable(in_map) and (self._keep(size) or size <= self._usable(self._disk_room()[1]))
+        map_bytes = self._env.info()["map_size"] - self._file_bytes() - self._open_bytes - self._owed_bytes
+        return size <= self._usable(map_bytes) and (self._keep(size) or size <= self._usable(self._disk_room()[1]))
 
     def spare_bytes(self) -> int:
         """Return how many bytes can be stored before a quarter of the reserve of `room_bytes` is used."""
-        free, at_end, reserve = self._disk_room()
-        in_map = int(self.limit_bytes * (FULL + (1 - FULL) / 4)) - self.used_bytes()
-        return max(0, min(in_map, free - reserve * 3 // 4, self._usable(at_end)))
+        free_bytes, end_bytes, reserve_bytes = self._disk_room()
+        map_bytes = int(self.limit_bytes * (FULL + (1 - FULL) / 4)) - self.used_bytes()
+        return max(0, min(map_bytes, free_bytes - reserve_bytes * 3 // 4, self._usable(end_bytes)))
 
     def has_room_for_log(self, size: int, had_room: bool) -> bool:
         """Return whether a replica has disk space for `size` more bytes of log.
@@ -564,8 +582,10 @@ class Store:
         A replica may use up half of the space that is normally left free on the disk. Once it has stopped copying the
         log (`had_room` is false), three quarters of that space must be free before it resumes.
         """
-        free, at_end, reserve = self._disk_room()
-        return free - size > (reserve // 2 if had_room else reserve * 3 // 4) and size <= self._usable(at_end)
+        free_bytes, end_bytes, reserve_bytes = self._disk_room()
+        return free_bytes - size > (
+            reserve_bytes // 2 if had_room else reserve_bytes * 3 // 4
+        ) and size <= self._usable(end_bytes)
 
     def _disk_room(self) -> tuple[int, int, int]:
         """Return the bytes that LMDB can still write, those at the end of the file, and the reserve for deletes.
@@ -575,20 +595,29 @@ class Store:
         """
         file_bytes = self._file_bytes()
         end_bytes = max(self._ahead.end_bytes, file_bytes)
-        in_file = max(0, end_bytes - self.used_bytes())
-        at_end = end_bytes - file_bytes - self._open_bytes - self._owed_bytes
+        free_in_file = max(0, end_bytes - self.used_bytes())
+        free_at_end = end_bytes - file_bytes - self._open_bytes - self._owed_bytes
+
         if self._ahead.is_refused:  # The disk's free space is beyond the user's quota.
-            return in_file, at_end, self._ahead.margin_bytes
+            return free_in_file, free_at_end, self._ahead.margin_bytes
         disk = os.statvfs(self.folder)
-        free = disk.f_bavail * disk.f_frsize
-        return free + in_file, free + at_end, min(DISK_RESERVE_BYTES, disk.f_blocks * disk.f_frsize // 10)
+        free_bytes = disk.f_bavail * disk.f_frsize
+        return (
+            free_bytes + free_in_file,
+            free_bytes + free_at_end,
+            min(DISK_RESERVE_BYTES, disk.f_blocks * disk.f_frsize // 10),
+        )
 
     def usage(self) -> dict[str, Any]:
         """Return the storage sizes for `penstock info`, and whether publishing is refused."""
-        room = self.room_bytes()
-        used = self.used_bytes()
-        sizes = {"used_bytes": used, "file_bytes": max(used, self._file_bytes()), "map_bytes": self.limit_bytes}
-        return {**sizes, "room_bytes": room, "full": room < FULL_BELOW_BYTES}
+        available_bytes = self.room_bytes()
+        used_bytes = self.used_bytes()
+        sizes = {
+            "used_bytes": used_bytes,
+            "file_bytes": max(used_bytes, self._file_bytes()),
+            "map_bytes": self.limit_bytes,
+        }
+        return {**sizes, "room_bytes": available_bytes, "full": available_bytes < FULL_BELOW_BYTES}
 
     def grow(self) -> None:
         """Enlarge LMDB's memory map if the next write might run out of free pages.
@@ -598,6 +627,7 @@ class Store:
         # While a write transaction is open, the file does not grow and the map cannot be resized.
         if self._write is not None:
             return
+
         info = self._env.info()
         file_bytes = (info["last_pgno"] + 1) * self._page_bytes
         if file_bytes > self._ahead.enough_bytes:

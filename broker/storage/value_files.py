@@ -16,15 +16,15 @@ logger = logging.getLogger("penstock.store")
 
 
 class ValueFiles:
-    """The directory of values inside the data directory `folder`. Only a private broker's data has one."""
+    """The directory of values inside a data directory. Only a private broker's data has one."""
 
-    def __init__(self, folder: Path) -> None:
-        self.directory = folder.absolute() / DIRECTORY
+    def __init__(self, data_directory: Path) -> None:
+        self.directory = data_directory.absolute() / DIRECTORY
 
     @classmethod
-    def of(cls, folder: Path, may_create: bool = False) -> ValueFiles | None:
+    def of(cls, data_directory: Path, may_create: bool = False) -> ValueFiles | None:
         """Return the files of a data directory, or None if it has no directory for them."""
-        files = cls(folder)
+        files = cls(data_directory)
         if may_create and not files.directory.is_dir():
             make_folder(files.directory)
         return files if files.directory.is_dir() else None
@@ -39,9 +39,9 @@ class ValueFiles:
             logger.warning("cannot read %s: %s", self.directory / name, error.strerror)
             return b""
 
-    def copy_to(self, folder: Path) -> None:
-        """Durably copy the files that the data directory `folder` lacks."""
-        make_folder(target := folder / DIRECTORY)
+    def copy_to(self, data_directory: Path) -> None:
+        """Durably copy the files that the data directory `data_directory` lacks."""
+        make_folder(target := data_directory / DIRECTORY)
         for name in {name for name in os.listdir(self.directory) if not name.endswith(DRAFT)} - {*os.listdir(target)}:
             # A running broker may delete the file at any time.
             with (

@@ -47,9 +47,9 @@ class RowChanges:
 
     def _forget_half(self) -> None:
         """Forget the older half of the changes of each table that has many. Tables with few changes keep theirs."""
-        many = self._count // len(self._tables) // 2
+        threshold = self._count // len(self._tables) // 2
         for table in self._tables.values():
-            if len(table.rows) > many:
+            if len(table.rows) > threshold:
                 for _ in range((len(table.rows) + 1) // 2):
                     table.floor = table.rows.popitem(last=False)[1]
                     self._count -= 1
@@ -66,12 +66,12 @@ class RowChanges:
 
     def after(self, table_id: int, entry_index: int) -> list[tuple[str, int]]:
         """Return (key, log index) for the rows changed after `entry_index`, oldest change first."""
-        found: list[tuple[str, int]] = []
+        changes: list[tuple[str, int]] = []
         table = self._tables.get(table_id)
         if table is not None:
             for key, index in reversed(table.rows.items()):
                 if index <= entry_index:
                     break
-                found.append((key, index))
-        found.reverse()
-        return found
+                changes.append((key, index))
+        changes.reverse()
+        return changes

@@ -110,18 +110,18 @@ class Table:
 
     # -- changing ----------------------------------------------------------------------------------------------------
 
-    def replace(self, key: str, before: Row | None, row: Row | None) -> None:
+    def replace(self, key: str, old_row: Row | None, row: Row | None) -> None:
         """Write a row, or delete it if `row` is None.
 
-        `before` must be what `stored` returns for this key. `before` and `row` must not both be None.
+        `old_row` must be what `stored` returns for this key. `old_row` and `row` must not both be None.
         """
-        if before is not None:
+        if old_row is not None:
             self.rows -= 1
-            self.bytes -= size_of(key, before.value)
+            self.bytes -= size_of(key, old_row.value)
             if row is None:
-                self._rows.remove(key.encode(), before)
+                self._rows.remove(key.encode(), old_row)
         if row is not None:
-            self._rows.put(key.encode(), row, before)
+            self._rows.put(key.encode(), row, old_row)
             self.rows += 1
             self.bytes += size_of(key, row.value)
             if row.expires_ms and row.expires_ms < self.due_ms:

@@ -111,10 +111,11 @@ class Raft(RaftState):
         voters = members.voters
         if {*voters} == {*self.members.voters}:
             return ()
+
         since_ms = now_ms - self.timing.election_ms
         alive = {node for node, peer in self.peers.items() if peer.round and peer.heard_ms > since_ms} | {self.node}
-        missed = tuple(voter for voter in voters if voter not in alive)
-        return missed if len(voters) - len(missed) < quorum.size(voters) else ()
+        unresponsive = tuple(voter for voter in voters if voter not in alive)
+        return unresponsive if len(voters) - len(unresponsive) < quorum.size(voters) else ()
 
     def request_round(self) -> int:
         """Start a ReadIndex read: schedule a heartbeat broadcast, and return its round number.
@@ -125,12 +126,12 @@ class Raft(RaftState):
         self.has_broadcast = True
         return self.round + 1
 
-    def common_protocol(self, own: int) -> int:
+    def common_protocol(self, local_protocol: int) -> int:
         """Return the latest protocol version that all nodes support, including learners.
 
-        `own` is this node's version.
+        `local_protocol` is this node's version.
         """
-        return min([own, *(peer.protocol for peer in self.peers.values())])
+        return min([local_protocol, *(peer.protocol for peer in self.peers.values())])
 
     @property
     def confirmed_round(self) -> int:
@@ -143,16 +144,16 @@ class Raft(RaftState):
         rounds = {node: peer.round for node, peer in self.peers.items()}
         return quorum.reached(self.members.voters, {**rounds, self.node: self.round})
 
-    def transfer(self, to: int, now_ms: int) -> None:
-        """Transfer leadership to the voter `to`.
+    def transfer(self, target: int, now_ms: int) -> None:
+        """Transfer leadership to the voter `target`.
 
-        No command may be proposed in the meantime, so that `to` can catch up. The transfer is abandoned after an
+        No command may be proposed in the meantime, so that `target` can catch up. The transfer is abandoned after an
         election timeout.
         """
         assert self.is_primary
-        assert to in self.members.voters
-        assert to != self.node
-        self.transferee = to
+        assert target in self.members.voters
+        assert target != self.node
+        self.transferee = target
         self.transfer_ms = now_ms + self.timing.election_ms
         primary.try_transfer(self)
 
@@ -250,6 +251,7 @@ class Raft(RaftState):
             # The current primary is campaigning for a later term, so it has stepped down. Without this, its last
             # heartbeat would make this node refuse the vote.
             self.primary = 0
+
         if message.term > self.term and not _is_about_the_future(message):
             if type(message) is RequestVote and not message.transfer and self.has_primary(now_ms):
                 return  # The sender has only lost contact with a working primary, so ignore its term (thesis 4.2.3).
@@ -261,6 +263,7 @@ class Raft(RaftState):
             if type(message) in (AppendEntries, RequestVote, FetchEntries):
                 self.send(message.sender, StaleTerm(self.term, self.node))
             return
+
         match message:
             case AppendEntries():
                 follower.handle_append(self, message, now_ms)
@@ -318,23 +321,26 @@ class Raft(RaftState):
             primary.hand_over(self)
         if self.has_broadcast:
             primary.broadcast_append(self)
+
         truncate_from, entries = log.take_unwritten()
-        changed = None
+        new_hard = None
         if (self.term, self.vote) != self.hard:
-            changed = self.hard = HardState(self.term, self.vote)
+            new_hard = self.hard = HardState(self.term, self.vote)
+
         committed = self._committed() if applied is None else []
         if committed:
             log.applied = committed[-1].index
         elif applied is not None:
             log.applied = applied if applied < log.commit else log.commit
         log.shrink_cache()
-        early = self.broadcasts
+
+        broadcasts = self.broadcasts
         self.broadcasts = []
         peer_messages = self.messages
         self.messages = []
-        snapshots = self.snapshot_targets
+        snapshot_targets = self.snapshot_targets
         self.snapshot_targets = []
-        return Ready(early, changed, truncate_from, entries, peer_messages, committed, snapshots)
+        return Ready(broadcasts, new_hard, truncate_from, entries, peer_messages, committed, snapshot_targets)
 
     def _committed(self) -> list[Entry]:
         log = self.log

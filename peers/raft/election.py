@@ -62,15 +62,17 @@ def campaign(raft: RaftState, now_ms: int, transfer: bool = False) -> None:
 def _request_votes(raft: RaftState, term: int, pre: bool, transfer: bool, now_ms: int) -> None:
     raft.votes = {raft.node: True}
     raft.votes_asked_ms = now_ms
+
     # After a split vote, retry sooner than the usual timeout, because there is no primary in the meantime.
     wait_ms = raft.timing.election_ms // 4 + raft.random.randrange(raft.timing.election_ms // 2)
     # Real votes wait for disks, which may be slow. So each term that has left no entry in the log doubles the wait.
     failed_terms = 0 if pre else max(0, term - raft.log.last_term - 1)
     raft.election_due_ms = now_ms + (wait_ms << min(failed_terms, DOUBLINGS_MAX))
-    question = RequestVote(term, raft.node, raft.log.last, raft.log.last_term, pre, transfer)
+
+    request = RequestVote(term, raft.node, raft.log.last, raft.log.last_term, pre, transfer)
     for voter in raft.members.voters:
         if voter != raft.node:
-            raft.send(voter, question)
+            raft.send(voter, request)
     _tally(raft, now_ms)
 
 
@@ -84,34 +86,45 @@ def _tally(raft: RaftState, now_ms: int) -> None:
         raft.role = Role.REPLICA
 
 
-def handle_request_vote(raft: RaftState, ask: RequestVote, now_ms: int) -> None:
+def handle_request_vote(raft: RaftState, request: RequestVote, now_ms: int) -> None:
     """Reply to a request for a pre-vote or a vote."""
-    newer = (ask.last_term, ask.last_index) >= (raft.log.last_term, raft.log.last)
-    if ask.pre:
-        granted = newer and ask.term > raft.term and not raft.has_primary(now_ms) and not _wins_tie(raft, ask, now_ms)
-        if granted:  # Let the sender finish its election before this node starts one.
+    is_up_to_date = (request.last_term, request.last_index) >= (raft.log.last_term, raft.log.last)
+    if request.pre:
+        is_granted = (
+            is_up_to_date
+            and request.term > raft.term
+            and not raft.has_primary(now_ms)
+            and not _wins_tie(raft, request, now_ms)
+        )
+        if is_granted:  # Let the sender finish its election before this node starts one.
             raft.election_due_ms = max(raft.election_due_ms, now_ms + 2 * raft.timing.heartbeat_ms)
-        raft.send(ask.sender, RequestVoteResponse(ask.term if granted else raft.term, raft.node, granted, True))
+        raft.send(
+            request.sender, RequestVoteResponse(request.term if is_granted else raft.term, raft.node, is_granted, True)
+        )
         return
-    granted = newer and raft.vote in (0, ask.sender) and raft.role is not Role.PRIMARY
-    if granted:
-        raft.vote = ask.sender
+
+    is_granted = is_up_to_date and raft.vote in (0, request.sender) and raft.role is not Role.PRIMARY
+    if is_granted:
+        raft.vote = request.sender
         raft.reset_election_timer(now_ms)
-    raft.send(ask.sender, RequestVoteResponse(raft.term, raft.node, granted, False))
+    raft.send(request.sender, RequestVoteResponse(raft.term, raft.node, is_granted, False))
 
 
-def _wins_tie(raft: RaftState, ask: RequestVote, now_ms: int) -> bool:
+def _wins_tie(raft: RaftState, request: RequestVote, now_ms: int) -> bool:
     """Return whether to refuse a pre-vote to avoid a split vote.
 
     This node refuses if it has just started its own pre-vote, has an equal log, and has a lower id.
     """
-    tied = (ask.last_term, ask.last_index) == (raft.log.last_term, raft.log.last) and raft.node < ask.sender
-    return raft.role is Role.ASKING and tied and now_ms < raft.votes_asked_ms + raft.timing.heartbeat_ms
+    is_tied = (request.last_term, request.last_index) == (
+        raft.log.last_term,
+        raft.log.last,
+    ) and raft.node < request.sender
+    return raft.role is Role.ASKING and is_tied and now_ms < raft.votes_asked_ms + raft.timing.heartbeat_ms
 
 
 def handle_vote(raft: RaftState, vote: RequestVoteResponse, now_ms: int) -> None:
     """Count a vote if it belongs to the current election."""
-    waiting = Role.ASKING if vote.pre else Role.CANDIDATE
-    if raft.role is waiting and (not vote.pre or not vote.granted or vote.term == raft.term + 1):
+    expected_role = Role.ASKING if vote.pre else Role.CANDIDATE
+    if raft.role is expected_role and (not vote.pre or not vote.granted or vote.term == raft.term + 1):
         raft.votes.setdefault(vote.sender, vote.granted)
         _tally(raft, now_ms)

@@ -41,12 +41,14 @@ def handle_append(raft: RaftState, append: AppendEntries, now_ms: int) -> None:
             raft.election_due_ms += sum([len(entry.payload) for entry in append.entries]) // HANDLED_BYTES_PER_MS
     elif raft.role is not Role.REPLICA or raft.primary != append.sender:
         return  # A delayed or duplicate message does not prove that its sender is still primary.
+
     log = raft.log
     entries = append.entries
     prev_index = append.prev_index
     prev_term = append.prev_term
     if not raft.has_room:
         entries = ()
+
     if prev_index < log.commit:  # Committed entries are the same on all nodes, so compare only later entries.
         skipped = log.commit - prev_index
         entries = entries[skipped:]
@@ -55,15 +57,18 @@ def handle_append(raft: RaftState, append: AppendEntries, now_ms: int) -> None:
         if prev_index < log.commit:
             _respond(raft, append, log.commit)
             return
+
     if log.term_at(prev_index) != prev_term:
         _fetch_missing(raft, append, prev_index, now_ms)
         return
+
     _append_new(raft, entries)
     raft.matched = max(raft.matched, prev_index + len(entries))
     # Commit only up to `matched`. Later entries in this log may come from an earlier primary, and the current primary's
     # commit index does not apply to them.
     _commit_to(raft, min(append.commit, raft.matched))
     _respond(raft, append, raft.matched)
+
     if append.fetched and raft.matched > raft.fetch_after:  # A duplicate reply must not start another fetch.
         raft.fetch_ms = 0
         if raft.matched < append.last:
@@ -93,16 +98,16 @@ def tell_protocol(raft: RaftState, now_ms: int) -> None:
 
 
 def _append_new(raft: RaftState, entries: Sequence[Entry]) -> None:
-    for at, entry in enumerate(entries):
-        held = raft.log.term_at(entry.index)
-        if held == entry.term:
+    for position, entry in enumerate(entries):
+        existing_term = raft.log.term_at(entry.index)
+        if existing_term == entry.term:
             continue
         # Truncate only on a conflict, because a delayed message with fewer entries must not delete acknowledged
         # entries.
-        if held is not None:
+        if existing_term is not None:
             raft.truncate(entry.index)
-        raft.log.append(entries[at:])
-        raft.note_members(entries[at:])
+        raft.log.append(entries[position:])
+        raft.note_members(entries[position:])
         return
 
 
@@ -120,6 +125,7 @@ def _fetch_missing(raft: RaftState, append: AppendEntries, prev_index: int, now_
         _respond(raft, append, raft.matched)  # Let the primary know that this node is alive.
         _request_snapshot(raft, append.sender, now_ms)
         return
+
     after = min(log.last, prev_index)
     while after > log.commit and (log.term_at(after) or 0) > append.prev_term:
         after -= 1  # Terms never decrease along a log, so the primary cannot have a later term at this index.

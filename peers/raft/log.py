@@ -106,27 +106,30 @@ class RaftLog:
         """Remove the entries from `index` onwards, because they conflict with the primary's log."""
         if index <= self.commit:
             raise SafetyViolation(f"entry {index} is committed (up to {self.commit}) and was about to be truncated")
-        for gone in range(index, self.last + 1):
-            entry = self._recent.pop(gone, None)
+
+        for removed_index in range(index, self.last + 1):
+            entry = self._recent.pop(removed_index, None)
             if entry is not None:
                 self._recent_bytes -= len(entry.payload) + ENTRY_BYTES
         del self._ends[index - self.floor - 1 :]
         self._recent_first = min(self._recent_first, index)
+
         if index <= self.written:
             self.truncated_from = index if self.truncated_from is None else min(self.truncated_from, index)
         self.unwritten = [entry for entry in self.unwritten if entry.index < index]
         self.stable = min(self.stable, index - 1)
         self.last = index - 1
+
         while len(self._starts) > 1 and self._starts[-1] > self.last:
             self._starts.pop()
             self._terms.pop()
 
     def take_unwritten(self) -> tuple[int | None, list[Entry]]:
         """Return and clear the pending disk work: the index to truncate from (or None), and the new entries."""
-        taken = self.truncated_from, self.unwritten
+        work = self.truncated_from, self.unwritten
         self.truncated_from = None
         self.unwritten = []
-        return taken
+        return work
 
     def put_back(self, entries: Sequence[Entry]) -> None:
         """Queue the entries that `take_unwritten` has just returned again, because the disk is still busy."""
@@ -134,18 +137,19 @@ class RaftLog:
 
     def entries(self, first: int, bytes_max: int) -> list[Entry]:
         """Return about `bytes_max` bytes of entries starting at `first`, and at least one entry if there is any."""
-        found: list[Entry] = []
+        entries: list[Entry] = []
         index = first
         if index <= self.last and index not in self._recent:
-            upto = min(self.last, self._recent_first - 1)
-            found = list(self.source(index, upto, bytes_max))
-            bytes_max -= sum(len(entry.payload) + ENTRY_BYTES for entry in found)
-            index += len(found)
-        while index <= self.last and (bytes_max > 0 or not found) and (entry := self._recent.get(index)) is not None:
-            found.append(entry)
+            last_on_disk = min(self.last, self._recent_first - 1)
+            entries = list(self.source(index, last_on_disk, bytes_max))
+            bytes_max -= sum(len(entry.payload) + ENTRY_BYTES for entry in entries)
+            index += len(entries)
+
+        while index <= self.last and (bytes_max > 0 or not entries) and (entry := self._recent.get(index)) is not None:
+            entries.append(entry)
             bytes_max -= len(entry.payload) + ENTRY_BYTES
             index += 1
-        return found
+        return entries
 
     def bytes_after(self, index: int) -> int:
         """Return the approximate size of the entries after `index`, not counting deleted entries."""
@@ -162,8 +166,8 @@ class RaftLog:
         if self._recent_bytes > self.cache_bytes:
             self._evict(min(self.stable, self.applied))
 
-    def _evict(self, upto: int) -> None:
-        while self._recent_bytes > self.cache_bytes and self._recent_first <= upto:
+    def _evict(self, last_index: int) -> None:
+        while self._recent_bytes > self.cache_bytes and self._recent_first <= last_index:
             entry = self._recent.pop(self._recent_first, None)
             self._recent_first += 1
             if entry is not None:
@@ -176,14 +180,17 @@ class RaftLog:
         assert index <= self.applied, (index, self.applied)
         term = self.term_at(index)
         assert term is not None
-        at = bisect_right(self._starts, index) - 1
-        self._starts = [index, *self._starts[at + 1 :]]
-        self._terms = [term, *self._terms[at + 1 :]]
-        for gone in range(self._recent_first, index + 1):
-            entry = self._recent.pop(gone, None)
+
+        position = bisect_right(self._starts, index) - 1
+        self._starts = [index, *self._starts[position + 1 :]]
+        self._terms = [term, *self._terms[position + 1 :]]
+
+        for removed_index in range(self._recent_first, index + 1):
+            entry = self._recent.pop(removed_index, None)
             if entry is not None:
                 self._recent_bytes -= len(entry.payload) + ENTRY_BYTES
         self._recent_first = max(self._recent_first, index + 1)
+
         self._floor_end = self._ends[index - self.floor - 1]
         del self._ends[: index - self.floor]
         self.floor = index

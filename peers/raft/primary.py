@@ -91,36 +91,39 @@ def tick(raft: RaftState, now_ms: int) -> None:
     """Run the primary's timers: abandon a slow leadership transfer, step down without a majority, send heartbeats."""
     if raft.transferee and now_ms >= raft.transfer_ms:
         raft.transferee = 0
+
     if now_ms >= raft.quorum_check_ms:
         raft.quorum_check_ms = now_ms + raft.timing.election_ms
         # A replica is silent while it writes large entries.
-        patience_ms = raft.timing.election_ms + raft.log.bytes_after(raft.log.commit) // HANDLED_BYTES_PER_MS
-        answering = [n for n, peer in raft.peers.items() if peer.heard_ms + patience_ms > now_ms]
+        timeout_ms = raft.timing.election_ms + raft.log.bytes_after(raft.log.commit) // HANDLED_BYTES_PER_MS
+        answering = [node for node, peer in raft.peers.items() if peer.heard_ms + timeout_ms > now_ms]
         alive = {*answering, raft.node}
         if sum(1 for voter in raft.members.voters if voter in alive) < quorum.size(raft.members.voters):
             raft.become_replica(raft.term, 0, now_ms)
             return
+
     if now_ms >= raft.next_heartbeat_ms:
         raft.next_heartbeat_ms = now_ms + raft.timing.heartbeat_ms
         raft.has_broadcast = True
-        unheard_ms = now_ms - SILENT_HEARTBEATS * raft.timing.heartbeat_ms
-        raft.silent_peers = [node for node, peer in raft.peers.items() if peer.heard_ms <= unheard_ms]
+        silent_since_ms = now_ms - SILENT_HEARTBEATS * raft.timing.heartbeat_ms
+        raft.silent_peers = [node for node, peer in raft.peers.items() if peer.heard_ms <= silent_since_ms]
 
 
 # -- messages from replicas -------------------------------------------------------------------------------------------
 
 
-def handle_response(raft: RaftState, answer: AppendEntriesResponse, now_ms: int) -> None:
+def handle_response(raft: RaftState, response: AppendEntriesResponse, now_ms: int) -> None:
     """Record that a replica has the log up to `match` on disk, and commit what a majority has."""
-    peer = raft.peers.get(answer.sender)
+    peer = raft.peers.get(response.sender)
     if raft.role is not Role.PRIMARY or peer is None:
         return
     peer.heard_ms = now_ms
-    peer.round = max(peer.round, answer.round)
-    if answer.match > raft.log.last:
-        raise SafetyViolation(f"node {answer.sender} has entry {answer.match} of our term, which we do not have")
-    if answer.match > peer.match:
-        peer.match = answer.match
+    peer.round = max(peer.round, response.round)
+
+    if response.match > raft.log.last:
+        raise SafetyViolation(f"node {response.sender} has entry {response.match} of our term, which we do not have")
+    if response.match > peer.match:
+        peer.match = response.match
         advance_commit(raft)
         try_transfer(raft)
 
@@ -131,6 +134,7 @@ def handle_fetch(raft: RaftState, fetch: FetchEntries, bytes_max: int, now_ms: i
         return
     if (peer := raft.peers.get(fetch.sender)) is not None:
         peer.heard_ms = now_ms
+
     after = min(fetch.after, raft.log.last)
     term = fetch.after_term
     while after > raft.log.floor and (raft.log.term_at(after) or 0) > term:
@@ -139,6 +143,7 @@ def handle_fetch(raft: RaftState, fetch: FetchEntries, bytes_max: int, now_ms: i
     if after < raft.log.floor or (raft.log.term_at(after) or 0) > term:
         raft.snapshot_targets.append(fetch.sender)
         return
+
     if peer is not None and after == peer.served_after and now_ms < peer.served_ms:
         return  # The replica has repeated its request while the reply is still under way.
     entries = tuple(raft.log.entries(after + 1, bytes_max)) if after < raft.log.last else ()
@@ -178,8 +183,8 @@ def hand_over(raft: RaftState) -> None:
 
 def step_down_removed(raft: RaftState, now_ms: int) -> None:
     """Step down after this node's removal is committed, and tell the voter with the longest log to campaign."""
-    best = max(raft.members.voters, key=lambda voter: raft.peers[voter].match)
-    raft.send(best, TimeoutNow(raft.term, raft.node))
+    successor = max(raft.members.voters, key=lambda voter: raft.peers[voter].match)
+    raft.send(successor, TimeoutNow(raft.term, raft.node))
     raft.become_replica(raft.term, 0, now_ms)
 
 
@@ -194,12 +199,14 @@ def broadcast_append(raft: RaftState) -> None:
     if not raft.peers:
         raft.published = raft.log.last  # There is nobody to broadcast to. A node that joins later fetches the entries.
         return
+
     raft.round += 1
     entries: tuple[Entry, ...] = ()
     if raft.published < raft.log.last:
         entries = tuple(raft.log.unwritten[-(raft.log.last - raft.published) :])
     append = _append_message(raft, raft.published, entries, fetched=False)
     raft.published = raft.log.last
+
     if raft.is_alone or HardState(raft.term, raft.vote) != raft.hard:
         # The message contains a commit index or term that is not on disk yet, so it must wait for the write. Otherwise
         # this node could forget it in a crash and then decide differently.
@@ -207,8 +214,8 @@ def broadcast_append(raft: RaftState) -> None:
     else:
         raft.broadcasts.append(append)
         if raft.silent_peers:  # A node that has not subscribed yet receives no broadcasts.
-            beat = _append_message(raft, raft.published, (), fetched=False)
-            raft.messages += [(node, beat) for node in raft.silent_peers]
+            heartbeat = _append_message(raft, raft.published, (), fetched=False)
+            raft.messages += [(node, heartbeat) for node in raft.silent_peers]
     raft.silent_peers = []
 
 

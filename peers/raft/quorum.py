@@ -23,8 +23,8 @@ def reached(voters: Sequence[int], numbers: Mapping[int, int]) -> int:
 
 def decided(voters: Sequence[int], votes: Mapping[int, bool]) -> bool | None:
     """Return True if a majority agreed, False if a majority is impossible, and None if the vote is undecided."""
-    yes = sum(1 for voter in voters if votes.get(voter) is True)
-    no = sum(1 for voter in voters if votes.get(voter) is False)
-    if yes >= size(voters):
+    granted = sum(1 for voter in voters if votes.get(voter) is True)
+    refused = sum(1 for voter in voters if votes.get(voter) is False)
+    if granted >= size(voters):
         return True
-    return False if no > len(voters) - size(voters) else None
+    return False if refused > len(voters) - size(voters) else None

@@ -113,7 +113,8 @@ class RaftState:
     def members_at(self, index: int) -> Members:
         """Return the membership as of the log entry at `index`."""
         return next(
-            (members for at, members in reversed(self.member_history) if at <= index), self.member_history[0][1]
+            (members for change_index, members in reversed(self.member_history) if change_index <= index),
+            self.member_history[0][1],
         )
 
     @property

@@ -3,7 +3,7 @@
     "PP2", header, small entries, large entry, large entry, ...
 
 The header is the msgpack list [cluster, sender, disk, kind, [message fields], [entry sizes]], where `disk` is a
-DiskReport. Entries are encoded as on disk, with their checksum. All entries below SMALL bytes share one frame, because
+DiskReport. Entries are encoded as on disk, with their checksum. All entries below SMALL_BYTES share one frame, because
 a separate frame would cost more time than copying the entry.
 
 libzmq encrypts a whole frame before it sends any of it, and serves no other connection meanwhile. So from protocol 7
@@ -125,6 +125,7 @@ def encode_message(message: AnyMessage, cluster: str, disk: DiskReport, encode: 
     code = CODES[type(message)]
     shape = SHAPES[code]
     fields: list[Any] = list(message)
+
     sizes: list[int] = []
     tail: list[bytes] = []
     if shape.entries is not None and (entries := fields.pop(shape.entries)):
@@ -133,6 +134,7 @@ def encode_message(message: AnyMessage, cluster: str, disk: DiskReport, encode: 
         tail = [b"".join([raw for raw in raws if len(raw) < SMALL]), *(raw for raw in raws if len(raw) >= SMALL)]
     elif shape.payload is not None:
         tail = [fields.pop(shape.payload)]
+
     return [MAGIC, msgpack.packb((cluster, message.sender, disk, code, fields, sizes)), *tail]
 
 
@@ -143,7 +145,7 @@ def cut_frames(frames: list[bytes]) -> list[bytes]:
     pieces: list[Any] = [MAGIC_OF_CUT, frames[1]]
     for frame in frames[2:]:
         view = memoryview(frame)
-        pieces += [view[at : at + FRAME_BYTES] for at in range(0, len(view), FRAME_BYTES)]
+        pieces += [view[position : position + FRAME_BYTES] for position in range(0, len(view), FRAME_BYTES)]
         pieces.append(b"")
     return pieces
 
@@ -169,14 +171,17 @@ def read_header(frames: Sequence[bytes]) -> Header:
         raise ForeignFrames(f"the first frame is not {MAGIC!r}")
     if len(frames) > 1 and len(frames[1]) > HEADER_MAX:
         raise BadFrames(f"the header has {len(frames[1])} bytes")
+
     try:
         header = Header(*unpack(frames[1], "the header", False, NESTING_MAX))
     except Exception as error:  # This includes the TypeError for a wrong number of fields.
         raise BadFrames(f"the header cannot be decoded: {type(error).__name__}") from error
+
     if tuple(map(type, header)) != (str, int, tuple, int, tuple, tuple) or header.code not in KINDS:
         raise BadFrames("the header has other fields")
     if tuple(map(type, header.disk)) != REPORT:
         raise BadFrames("the report about the disk has other fields")
+
     disk = DiskReport(*header.disk)
     if not (0 < header.sender <= NUMBER_MAX and disk.number > 0 and min(disk) >= 0 and max(disk) <= NUMBER_MAX):
         raise BadFrames("sender or disk are out of range")
@@ -185,23 +190,26 @@ def read_header(frames: Sequence[bytes]) -> Header:
 
 def decode_message(header: Header, frames: Sequence[bytes]) -> tuple[AnyMessage, list[bytes]]:
     """Return the decoded message and the raw bytes of its entries. Raises BadFrames if anything is damaged."""
-    types, entries_at, payload_at = SHAPES[header.code]
+    types, entries_index, payload_index = SHAPES[header.code]
     fields = list(header.fields)
     if tuple(map(type, fields)) != types or min(fields) < 0 or max(fields) > NUMBER_MAX:
         raise BadFrames("the fields of the message are of other types or out of range")
+
     raws: list[bytes] = []
-    if entries_at is not None:
+    if entries_index is not None:
         raws = _split(header.sizes, frames[2:])
-        fields.insert(entries_at, ())
-    elif payload_at is not None:
+        fields.insert(entries_index, ())
+    elif payload_index is not None:
         if len(frames) != 3:
             raise BadFrames(f"{len(frames)} frames instead of 3")
-        fields.insert(payload_at, frames[2])
+        fields.insert(payload_index, frames[2])
     elif len(frames) != 2:
         raise BadFrames(f"{len(frames)} frames instead of 2")
+
     message = KINDS[header.code](*fields)
     if message.sender != header.sender:
         raise BadFrames(f"node {header.sender} sent a message of node {message.sender}")
+
     if type(message) is AppendEntries:
         return message._replace(entries=_entries(message, raws)), raws
     if type(message) is SnapshotChunk and not message.is_sound:
@@ -225,17 +233,19 @@ def _split(sizes: tuple[Any, ...], tail: Sequence[bytes]) -> list[bytes]:
         return []
     if {*map(type, sizes)} != {int} or min(sizes) < 0:
         raise BadFrames("the sizes of the entries are not numbers")
-    small = tail[0] if tail else b""
-    large = iter(tail[1:])
-    at = 0
+
+    small_frame = tail[0] if tail else b""
+    large_frames = iter(tail[1:])
+    position = 0
     raws: list[bytes] = []
     for size in sizes:
         if size < SMALL:
-            raws.append(small[at : at + size])
-            at += size
+            raws.append(small_frame[position : position + size])
+            position += size
         else:
-            raws.append(next(large, b""))
-    if at != len(small) or next(large, None) is not None or sum(map(len, raws)) != sum(sizes):
+            raws.append(next(large_frames, b""))
+
+    if position != len(small_frame) or next(large_frames, None) is not None or sum(map(len, raws)) != sum(sizes):
         raise BadFrames("the entries are of other sizes than the header says")
     return raws
 

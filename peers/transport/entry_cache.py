@@ -25,9 +25,9 @@ class EntryCache:
         self._kept: OrderedDict[int, tuple[Entry, bytes]] = OrderedDict()
 
     def __call__(self, entry: Entry) -> bytes:
-        kept = self._kept.get(id(entry))
-        if kept is not None:
-            return kept[1]
+        cached = self._kept.get(id(entry))
+        if cached is not None:
+            return cached[1]
         raw = encode(entry)
         self.keep(entry, raw)
         return raw

@@ -100,6 +100,7 @@ class HandshakeGuard:
     def _look(self) -> None:
         now_s = time.monotonic()
         self._young = {connection: until_s for connection, until_s in self._young.items() if now_s < until_s}
+
         received = {connection: connection.received_bytes() for connection in self._young}
         while sum(received.values()) > RECEIVED_MAX:
             largest = max(received, key=lambda connection: received[connection])

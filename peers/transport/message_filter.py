@@ -79,6 +79,7 @@ class MessageFilter:
         except BadFrames:
             self.dropped["corrupt"] += 1
             return None
+
         if is_proven:  # A forged count of disk writes would make all of the real node's later messages look outdated.
             self._identities.note(sender, header.disk)
         if type(message) is AppendEntries:
@@ -107,10 +108,10 @@ class MessageFilter:
             )
         return reason
 
-    def _log(self, what: str, remedy: str) -> None:
-        if what not in self._logged and len(self._logged) < REASONS_MAX:
-            self._logged.add(what)
-            logger.warning("%s: its messages are ignored; %s", what, remedy)
+    def _log(self, problem: str, remedy: str) -> None:
+        if problem not in self._logged and len(self._logged) < REASONS_MAX:
+            self._logged.add(problem)
+            logger.warning("%s: its messages are ignored; %s", problem, remedy)
 
 
 def _who(node: int, is_proven: bool) -> str:

@@ -122,11 +122,11 @@ def pack_members(sender: int, index: int, addresses: Mapping[int, Address]) -> M
     return MemberList(sender, index, zlib.crc32(payload), payload)
 
 
-def unpack_members(told: MemberList) -> dict[int, Address]:
+def unpack_members(member_list: MemberList) -> dict[int, Address]:
     """Return the addresses in a MemberList. Raises ProtocolError, TypeError or ValueError if it is damaged."""
-    if told.checksum != zlib.crc32(told.payload):
+    if member_list.checksum != zlib.crc32(member_list.payload):
         raise ValueError("the checksum does not match")
-    rows = unpack(told.payload, "the list of members", False, NESTING_MAX)
+    rows = unpack(member_list.payload, "the list of members", False, NESTING_MAX)
     return {int(node): Address(*map(str, address)) for node, *address in rows}
 
 

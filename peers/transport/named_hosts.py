@@ -33,12 +33,12 @@ class NamedHosts:
 
         `listen` is the main endpoint of the same node, whose lookup is used.
         """
-        asked = parse(endpoint)
+        parsed = parse(endpoint)
         host = self._hosts.get(listen)
-        if not asked.is_name or asked.host != parse(listen).host:
+        if not parsed.is_name or parsed.host != parse(listen).host:
             return endpoint
         if host is not None:
-            return str(asked._replace(host=host))
+            return str(parsed._replace(host=host))
         if listen not in self._searches:
             self._searches[listen] = HostSearch.of(listen)
         return None
@@ -62,21 +62,23 @@ class NamedHosts:
             return False
         if not search.is_done:
             return False
+
         del self._searches[listen]
         search.close()
         self._next_s[listen] = now_s + (UNANSWERED_AGAIN_S if search.found is None else AGAIN_S)
         if search.found is None:
             self.reasons[listen] = search.why
             return False
-        before = self._hosts.get(listen)
-        now = search.found.host
-        self._hosts[listen] = now
-        address = address_in(now)
-        if before == now and address is not None and address.is_loopback:
-            self.reasons[listen] = f"on this machine, {parse(listen).host} is {now}: see /etc/hosts"
+
+        old_host = self._hosts.get(listen)
+        new_host = search.found.host
+        self._hosts[listen] = new_host
+        address = address_in(new_host)
+        if old_host == new_host and address is not None and address.is_loopback:
+            self.reasons[listen] = f"on this machine, {parse(listen).host} is {new_host}: see /etc/hosts"
         else:
             self.reasons.pop(listen, None)
-        return before != now
+        return old_host != new_host
 
     def close(self) -> None:
         for search in self._searches.values():

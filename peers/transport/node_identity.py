@@ -15,8 +15,8 @@ A node whose messages are ignored receives an `IdentityMessage` with what is kno
 broker waits until all its nodes know each other. A restarted node waits briefly until the other nodes have checked its
 disk (`confirmed_by`).
 
-Safety depends on this order: when `is_changed` is set, `known` must be on disk before that node's messages are handled.
-Otherwise a crash would forget the disk id, and a different disk would be accepted. Disk ids in the log
+Safety depends on this order: when `is_changed` is set, `disk_ids` must be on disk before that node's messages are
+handled. Otherwise a crash would forget the disk id, and a different disk would be accepted. Disk ids in the log
 (`SetMembers`) are committed by a majority, so they override what this node saw first. `reports` may be written later,
 because a crash then only forgets the other nodes' latest write numbers.
 """
@@ -53,18 +53,22 @@ class NodeIdentities:
     """What one node knows about its own disk and the disks of the other nodes."""
 
     def __init__(
-        self, node: int, own: DiskReport, known: Mapping[int, int], reports: Mapping[int, DiskReport] | None = None
+        self,
+        node: int,
+        local_report: DiskReport,
+        disk_ids: Mapping[int, int],
+        reports: Mapping[int, DiskReport] | None = None,
     ) -> None:
-        """Start with `own`, the current state of this node's disk.
+        """Start with `local_report`, the current state of this node's disk.
 
-        `known` and `reports` are the disk ids and the latest disk states of the other nodes, as stored on disk.
+        `disk_ids` and `reports` are the disk ids and the latest disk states of the other nodes, as stored on disk.
         """
         self.node = node
-        self.own = own
-        self.known: dict[int, int] = dict(known)  # The random id of each node's disk (data directory).
+        self.own = local_report
+        self.known: dict[int, int] = dict(disk_ids)  # The random id of each node's disk (data directory).
         # The latest disk state that each other node has reported.
         self.reports: dict[int, DiskReport] = dict(reports or {})
-        self.is_changed = False  # True if `known` has changed, and must be written to disk before messages are handled.
+        self.is_changed = False  # True if `disk_ids` has changed, and must be written before messages are handled.
         self.confirmed_by: set[int] = set()  # The nodes that have confirmed that they accept this process's messages.
         self.refusal: IdentityConflict | None = None
         self.members: Collection[int] | None = None  # The members according to the log, or None if not known yet.
@@ -97,10 +101,10 @@ class NodeIdentities:
 
         The first disk id that is seen for a node is accepted and stored.
         """
-        known = self.known.get(node)
-        if known is None:
+        known_id = self.known.get(node)
+        if known_id is None:
             self._learn(node, disk)
-        return known in (None, disk)
+        return known_id in (None, disk)
 
     def is_outdated(self, node: int, report: DiskReport) -> bool:
         """Return whether the sender of `report` started with fewer disk writes than `node` is known to have made.
@@ -161,25 +165,25 @@ class NodeIdentities:
         elif is_this_process:
             self.confirmed_by.add(message.sender)
 
-    def greet(self, node: int, answer: bool) -> None:
-        """Schedule an IdentityMessage to `node`. If `answer` is true, ask for one in return."""
-        self._to_greet[node] = answer or self._to_greet.get(node, False)
+    def greet(self, node: int, needs_reply: bool) -> None:
+        """Schedule an IdentityMessage to `node`. If `needs_reply` is true, ask for one in return."""
+        self._to_greet[node] = needs_reply or self._to_greet.get(node, False)
 
-    def take_messages(self, ask: Iterable[int] = ()) -> list[tuple[int, IdentityMessage]]:
-        """Return the identity messages to send, including a request for a reply to each node in `ask`.
+    def take_messages(self, nodes_to_ask: Iterable[int] = ()) -> list[tuple[int, IdentityMessage]]:
+        """Return the identity messages to send, including a request for a reply to each node in `nodes_to_ask`.
 
-        Call this only when `known` is on disk, because the messages report its contents.
+        Call this only when `disk_ids` is on disk, because the messages report its contents.
         """
-        to_greet = self._to_greet | dict.fromkeys(ask, True)
+        to_greet = self._to_greet | dict.fromkeys(nodes_to_ask, True)
         self._to_greet = {}
-        return [(node, self._identity_message(node, answer)) for node, answer in to_greet.items()]
+        return [(node, self._identity_message(node, needs_reply)) for node, needs_reply in to_greet.items()]
 
-    def _identity_message(self, node: int, answer: bool) -> IdentityMessage:
+    def _identity_message(self, node: int, needs_reply: bool) -> IdentityMessage:
         latest = self.reports.get(node)
         process, written = (0, 0) if latest is None else (latest.process, latest.written)
         standing = MEMBER if self.members is None or node in self.members else STRANGER
         return IdentityMessage(
-            self.node, self.known.get(node, 0), process, written, answer,
+            self.node, self.known.get(node, 0), process, written, needs_reply,
             REMOVED if node in self.removed else standing, self.founders,
         )  # fmt: skip
 

@@ -60,4 +60,4 @@ class ReadySockets:
         """Return the sockets that have input, in the order in which they were added."""
         for descriptor, _ in self._signals.poll(0):
             self._unsure[self._sockets[descriptor]] = POLLIN
-        return [it for it in self._sockets.values() if it in self._unsure] if self.has_input() else []
+        return [socket for socket in self._sockets.values() if socket in self._unsure] if self.has_input() else []

@@ -72,6 +72,7 @@ class Refusals:
             self._closed[node] = count + 1, first_s
             if count + 1 < CLOSED_MAX or now_s < first_s + STARTING_S:
                 return
+
         if event == CLOSED and self._has_keys:
             reason = f"it has no key, or its key differs from the public_key that is listed here for node {node}"
             remedy = "correct the list: `penstock init` shows the key on that node"
@@ -89,6 +90,7 @@ class Refusals:
             remedy = "if this node is new, run `penstock cluster add`; otherwise correct its public_key there"
             if self.hosts_add_themselves:
                 remedy = JOINING
+
         self.reasons[node] = reason
         self._log(f"no connection to node {node} at {endpoint}: {reason}; {remedy}")
 
@@ -105,17 +107,17 @@ class Refusals:
 
     def key_refused(self, address: str, key: str, nodes: list[int], is_removed: bool) -> None:
         """Log that this node refused a connection. `nodes` are the likely senders, judging by the key or address."""
-        who = f"node {nodes[0]}" if len(nodes) == 1 else "a node"
+        sender = f"node {nodes[0]}" if len(nodes) == 1 else "a node"
         if is_removed:
-            why = f"{who} was removed from the cluster: stop it"
+            reason = f"{sender} was removed from the cluster: stop it"
         elif self.hosts_add_themselves:
-            why = f"no node with this key is listed here: {JOINING}"
+            reason = f"no node with this key is listed here: {JOINING}"
         else:
-            why = (
+            reason = (
                 "no node with this key is listed here: if it is new, run `penstock cluster add`; otherwise correct its "
                 "public_key"
             )
-        self._log(f"refused {who} at {address} with the key {key}: {why}")
+        self._log(f"refused {sender} at {address} with the key {key}: {reason}")
 
     def _log(self, report: str) -> None:
         now_s = time.monotonic()

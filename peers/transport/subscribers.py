@@ -53,17 +53,18 @@ class Subscribers:
         if published - self._looked_bytes < LOOK_BYTES:
             return
         self._looked_bytes = published
+
         for descriptor, (connection, published_then, arrived_then) in [*self._known.items()]:
             arrived, queued = connection.sending()
             if not queued:
                 self._known[descriptor] = connection, published, arrived or 0
                 continue
-            waiting = published - published_then - ((arrived or 0) - arrived_then)
-            if waiting > WAITING_BYTES + uncommitted_bytes:
+            backlog_bytes = published - published_then - ((arrived or 0) - arrived_then)
+            if backlog_bytes > WAITING_BYTES + uncommitted_bytes:
                 del self._known[descriptor]
                 connection.shut()
                 logger.warning(
                     "%d MiB of the log are queued for the node at %s, which is stopped, cut off or slow: closing "
                     "its connection; it will fetch the missing entries when it reconnects",
-                    waiting >> 20, connection.address,
+                    backlog_bytes >> 20, connection.address,
                 )  # fmt: skip

@@ -31,42 +31,44 @@ class Transfers:
         self._election_ms = election_ms
         self._flows: dict[tuple[int, Way], tuple[Flow, Callable[[], ByteCounts]]] = {}
         self._broadcasts_ms: dict[int, int] = {}  # When each peer's broadcasts were last seen to arrive in bulk.
-        # The looks in a row at which nothing came from each peer. Looks are counted instead of time, because a pause of
-        # this process says nothing about the peer.
+        # The checks in a row at which nothing came from each peer. Checks are counted instead of time, because a pause
+        # of this process says nothing about the peer.
         self._quiet: dict[int, int] = {}
 
-    def watch(self, node: int, way: Way, count: Callable[[], ByteCounts], now_ms: int) -> None:
+    def watch(self, node: int, channel: Way, count: Callable[[], ByteCounts], now_ms: int) -> None:
         """Follow a new connection. `count` returns its counters."""
-        self._flows[node, way] = Flow(now_ms), count
+        self._flows[node, channel] = Flow(now_ms), count
         self.due_ms = min(self.due_ms, now_ms + self._election_ms // LOOKS)
-        if way is Way.FROM_PEER:
+        if channel is Way.FROM_PEER:
             self._quiet[node] = 0
 
-    def forget(self, node: int, *ways: Way) -> None:
-        for way in ways:
-            self._flows.pop((node, way), None)
+    def forget(self, node: int, *channels: Way) -> None:
+        for channel in channels:
+            self._flows.pop((node, channel), None)
 
     def look(self, now_ms: int) -> list[tuple[int, Way]]:
-        """Return the connections on which data has moved in bulk since the last look."""
+        """Return the connections on which data has moved in bulk since the last check."""
         if now_ms < self.due_ms:
             return []
         self.due_ms = now_ms + self._election_ms // LOOKS if self._flows else FOREVER_MS
+
         moving = []
-        for (node, way), (flow, count) in self._flows.items():
-            flow.look(count(), now_ms)
-            if flow.is_leaving if way is Way.TO_PEER else flow.is_arriving:
-                moving.append((node, way))
-            if way is Way.FROM_PEER:
+        for (node, channel), (flow, count_bytes) in self._flows.items():
+            flow.look(count_bytes(), now_ms)
+            if flow.is_leaving if channel is Way.TO_PEER else flow.is_arriving:
+                moving.append((node, channel))
+            if channel is Way.FROM_PEER:
                 self._quiet[node] = self._quiet[node] + 1 if flow.is_quiet else 0
-        for node, way in moving:
-            if way is Way.BROADCASTS:
+
+        for node, channel in moving:
+            if channel is Way.BROADCASTS:
                 self._broadcasts_ms[node] = now_ms
                 self._quiet[node] = 0  # The broadcasts may crowd out the replies to pings.
         return moving
 
     def take_silent(self) -> list[int]:
         """Return the peers that have not even answered ZeroMQ's pings for an election timeout."""
-        silent = [node for node, looks in self._quiet.items() if looks > LOOKS]
+        silent = [node for node, checks in self._quiet.items() if checks > LOOKS]
         self._quiet.update(dict.fromkeys(silent, 0))
         return silent
 

@@ -146,6 +146,7 @@ class PeerTransport:
         self._hosts = NamedHosts()
         self._authenticator: ZapAuthenticator | None = None
         self._guard = HandshakeGuard(context, election_ms)
+
         try:
             self._open_sockets(keys is not None)
             self.address = self._listen(listen, publish, keys)
@@ -161,12 +162,15 @@ class PeerTransport:
         if has_keys:
             self._authenticator = ZapAuthenticator(self._sockets.open(zmq.REP, QUEUE_MAX), self._key_refused)
             self._watch(self._authenticator.socket, self._answer_zap)
+
         self._router = self._sockets.open(zmq.ROUTER, QUEUE_MAX)
         # A restarted peer may reconnect before its old connection is seen to be closed.
         self._router.setsockopt(zmq.ROUTER_HANDOVER, 1)
         self._router.setsockopt(zmq.ROUTER_MANDATORY, 1)  # Raise an error if the recipient is not connected.
+
         self._pub = self._sockets.open(zmq.XPUB, BROADCASTS_MAX)
         self._pub.setsockopt(zmq.XPUB_VERBOSE, 1)  # Report every connection's subscription, not only the first.
+
         if has_keys:  # The guard limits unauthenticated connections, so it is pointless without keys.
             self._guard.watch(self._router)
             self._guard.watch(self._pub)
@@ -191,30 +195,34 @@ class PeerTransport:
         self.addresses[node] = address
         if self._authenticator is not None:
             self._authenticator.allow(node, address.key)
-        taken = [peer.thread for peer in self._peers.values()]
-        thread = min(range(1, THREADS), key=taken.count)
+
+        used_threads = [peer.thread for peer in self._peers.values()]
+        thread = min(range(1, THREADS), key=used_threads.count)
         dealer = self._sockets.open(zmq.DEALER, QUEUE_MAX, address.listen, address.key, thread)
         dealer.setsockopt(zmq.ROUTING_ID, b"%d" % self.node)
         dealer.setsockopt(zmq.IMMEDIATE, 1)  # Queue nothing for a disconnected peer, because it would be stale.
         sub = self._sockets.open(zmq.SUB, BROADCASTS_MAX, address.publish, address.key, thread)
         sub.setsockopt(zmq.SUBSCRIBE, b"")
+
         monitors = (
             dealer.get_monitor_socket(OPENED | CONNECTED | DISCONNECTED | FAILURES),
             sub.get_monitor_socket(OPENED | FAILURES),
         )
         self._peers[node] = _Peer(dealer, sub, monitors, thread)
+
         for socket, endpoint in ((sub, address.publish), (dealer, address.listen)):
-            place = self._hosts.place_of(endpoint, address.listen)
+            resolved = self._hosts.place_of(endpoint, address.listen)
             try:
-                if place is not None:  # Otherwise `receive` connects once the host name is resolved.
-                    socket.setsockopt(zmq.IPV6, int("[" in place))
-                    socket.connect(place)
+                if resolved is not None:  # Otherwise `receive` connects once the host name is resolved.
+                    socket.setsockopt(zmq.IPV6, int("[" in resolved))
+                    socket.connect(resolved)
             except zmq.ZMQError as error:
                 self.remove_peer(node)
                 raise InvalidArgument(
                     f"cannot connect to node {node} at {endpoint}: {error.strerror}",
                     'give "tcp://HOST:PORT" or "ipc://PATH"',
                 ) from error
+
         self._watch(sub, lambda source: self._accept(self._read(source), node, is_proven=True))
         self._watch(dealer, lambda source: self._read_dealer(source, node))
         for monitor in monitors:
@@ -229,6 +237,7 @@ class PeerTransport:
         self.addresses.pop(node, None)
         if self._authenticator is not None:
             self._authenticator.revoke(node, is_removed=False)
+
         peer = self._peers.pop(node, None)
         if peer is None:
             return
@@ -279,13 +288,13 @@ class PeerTransport:
 
     def send(self, peer_messages: Iterable[tuple[int, AnyMessage]]) -> None:
         """Send each (node, message) pair. A message that cannot be sent immediately is dropped."""
-        before: AnyMessage | None = None
+        previous: AnyMessage | None = None
         frames: list[bytes] = []
-        for to, message in peer_messages:
-            if message is not before:  # The same message often goes to several nodes, so encode it only once.
-                before = message
+        for node, message in peer_messages:
+            if message is not previous:  # The same message often goes to several nodes, so encode it only once.
+                previous = message
                 frames = self._frames(message)
-            if not self._send_to(to, frames, type(message) is IdentityMessage and message.answer):
+            if not self._send_to(node, frames, type(message) is IdentityMessage and message.answer):
                 self.unsent += 1
 
     def _send_to(self, node: int, frames: list[bytes], is_question: bool) -> bool:
@@ -343,6 +352,7 @@ class PeerTransport:
             raise self._guard.fault
         self._now_ms = now_ms
         self.moving = []
+
         if now_ms >= self.transfers.due_ms:
             self._look_at_transfers()
         if self._given_up:
@@ -353,6 +363,7 @@ class PeerTransport:
             self._ask_silent_peers()
         while self._left:
             self.remove_peer(self._left.pop())
+
         count = self.received_bytes = 0
         # The sockets keep their order, so that a peer's last messages come before the news that it is lost.
         while ready := self._ready.find():
@@ -370,17 +381,17 @@ class PeerTransport:
 
     def _look_at_transfers(self) -> None:
         self.moving = self.transfers.look(self._now_ms)
-        for node, way in self.moving:
-            if way is not Way.TO_PEER:
+        for node, channel in self.moving:
+            if channel is not Way.TO_PEER:
                 self._unanswered.pop(node, None)
         for node in self.transfers.take_silent():
             if node in self._dialled:
                 self._dialled[node].shut()
 
-    def _follow(self, node: int, way: Way, connection: KernelSocket | None) -> None:
+    def _follow(self, node: int, channel: Way, connection: KernelSocket | None) -> None:
         if connection is not None:
-            self.transfers.watch(node, way, connection.count_bytes, self._now_ms)
-            if way is Way.FROM_PEER:
+            self.transfers.watch(node, channel, connection.count_bytes, self._now_ms)
+            if channel is Way.FROM_PEER:
                 self._dialled[node] = connection
 
     def _watch(self, source: Socket, read: Callable[[Socket], PeerMessage | None]) -> None:
@@ -440,13 +451,14 @@ class PeerTransport:
 
         Without keys, unknown nodes can also send messages, and Raft decides whether to use them.
         """
-        first = router.recv(NOBLOCK, copy=False)
-        frames = self._read(router) if first.more else []
-        key_owner = self._key_owner(first)
-        sender = 0 if key_owner == 0 else self.filter.sender(first.bytes, key_owner)
+        route = router.recv(NOBLOCK, copy=False)
+        frames = self._read(router) if route.more else []
+        key_owner = self._key_owner(route)
+        sender = 0 if key_owner == 0 else self.filter.sender(route.bytes, key_owner)
         if not sender:
             return None
-        connection = self._incoming.note(first, sender)
+
+        connection = self._incoming.note(route, sender)
         if has_counters(self.address.listen) and (key_owner or sender in self._peers):
             self._follow(sender, Way.TO_PEER, connection)
         return self._accept(frames, sender, is_proven=key_owner is not None)
@@ -495,18 +507,18 @@ class PeerTransport:
         self._authenticator.answer(self._read(socket))
 
     def _read_monitor(self, monitor: Socket, node: int) -> None:
-        news = socket_event(self._read(monitor))
-        event = news.event
+        report = socket_event(self._read(monitor))
+        event = report.event
         if event == OPENED:
             if has_counters(self.addresses[node].listen):
-                way = Way.FROM_PEER if monitor is self._peers[node].monitors[0] else Way.BROADCASTS
-                self._follow(node, way, KernelSocket.of(news.value))
+                channel = Way.FROM_PEER if monitor is self._peers[node].monitors[0] else Way.BROADCASTS
+                self._follow(node, channel, KernelSocket.of(report.value))
         elif event == CONNECTED:
             self._connected.add(node)
             self.refusals.connected(node)
             self.identities.greet(node, answer=True)
         elif event & FAILURES:
-            self.refusals.handshake_failed(node, self.addresses[node].listen, event, news.value)
+            self.refusals.handshake_failed(node, self.addresses[node].listen, event, report.value)
             if event in GIVEN_UP:
                 self._given_up.setdefault(node, time.monotonic() + self._sockets.election_ms / 1000)
         elif event == DISCONNECTED and node in self._connected:
