@@ -49,6 +49,7 @@ class Encoder:
         if type(type(result)) is EnumType and self._may_warn and self._task is not None:
             self._may_warn = False
             _warn_of_enum(self._task, result)
+
         try:
             try:
                 data: bytes | InPieces = pack(result, InPieces)
@@ -128,6 +129,7 @@ def sendable(data: bytes | InPieces, origin: JobOrigin, job: JobMetadata) -> byt
     size = len(head) + sum(map(len, buffers)) + len(tail)
     limit = origin.result_max
     setting = "max_message"
+
     try:
         if size > origin.inline_max and (ref := origin.store(job, buffers, size <= limit)):
             return pack_stub([head, ref, tail])
@@ -136,6 +138,7 @@ def sendable(data: bytes | InPieces, origin: JobOrigin, job: JobMetadata) -> byt
         setting = "max_value, which follows a lowered max_message"
     except StorageFull as error:
         raise ResultError(f"{DID_RUN}: {error}") from None
+
     if size > limit:
         raise ResultError(
             f"{DID_RUN}: the result has {size} bytes, but the broker's limit is {limit}: write it "
@@ -163,17 +166,20 @@ def _pickled_result(result: Any) -> list[Any]:
         raise unsendable(error) from error
 
 
-def _attach_pickle(error: Exception, to: Exception, running: Running | None) -> None:
-    """Send an exception as a pickle along with `to`. If it cannot be pickled, only its text is sent."""
+def _attach_pickle(error: Exception, carrier: Exception, running: Running | None) -> None:
+    """Send an exception as a pickle along with `carrier`. If it cannot be pickled, only its text is sent."""
     with suppress(Exception):
         data = _pickled_error(error)
         if len(data) <= ARGUMENTS_MAX or running is None or running.call is not None:
-            keep_pickle(to, data, has_room=running is not None)  # A block has its errors in its result.
+            keep_pickle(carrier, data, has_room=running is not None)  # A block has its errors in its result.
             return
+
         # Older programs, and all programs if the exception cannot be saved, get a shortened exception.
         arguments = arguments_of(error)
-        short = _dumps(type(error)(*unpack(arguments)) if arguments else WithoutInit(error, is_short=True))
-        keep_pickle(to, (short if len(short) < ARGUMENTS_MAX - 100 else _dumps(None)) + SAVED_ERROR.encode())
+        short_pickle = _dumps(type(error)(*unpack(arguments)) if arguments else WithoutInit(error, is_short=True))
+        keep_pickle(
+            carrier, (short_pickle if len(short_pickle) < ARGUMENTS_MAX - 100 else _dumps(None)) + SAVED_ERROR.encode()
+        )
         running.first_job()._saved.save(SAVED_ERROR, lambda: data)
 
 

@@ -20,13 +20,13 @@ from ..tasks.task import Task
 _own: dict[Any, str] = {}
 
 
-def mark_other_code(called: Task[..., Any] | Callable[..., Any]) -> None:
+def mark_other_code(function: Task[..., Any] | Callable[..., Any]) -> None:
     """Mark each job of the running call that expects another fingerprint than this task or function has."""
     running = running_call()
     assert running is not None
     for job in running.metadata:
         expected = job.headers.get(REUSE) if job.headers else None
-        if expected is not None and expected != _digest_of(called):
+        if expected is not None and expected != _digest_of(function):
             steps = operations.save_value(job.queue, job.offset, job.lease, OTHER_CODE, pack(True))
             running.origin.client._run(steps)
             running.log([
@@ -35,12 +35,12 @@ def mark_other_code(called: Task[..., Any] | Callable[..., Any]) -> None:
             ])  # fmt: skip
 
 
-def _digest_of(called: Task[..., Any] | Callable[..., Any]) -> str:
-    if called not in _own:
+def _digest_of(function: Task[..., Any] | Callable[..., Any]) -> str:
+    if function not in _own:
         try:
-            _own[called] = check_of(
-                fingerprint_of(called) if isinstance(called, Task) else Fingerprint(called, Scope(loaded_sources))
+            _own[function] = check_of(
+                fingerprint_of(function) if isinstance(function, Task) else Fingerprint(function, Scope(loaded_sources))
             )
         except Doubt:
-            _own[called] = ""
-    return _own[called]
+            _own[function] = ""
+    return _own[function]

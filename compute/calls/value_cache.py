@@ -42,6 +42,7 @@ class ValueCache(NamedTuple):
 
         with suppress(FileNotFoundError):
             return self._open(name, is_shared)
+
         self.directory.mkdir(parents=True, exist_ok=True)
         with (self.directory.parent / "lock").open("wb") as lock:  # One process downloads for all ranks.
             with suppress(OSError):  # Some network file systems have no locks.
@@ -50,6 +51,7 @@ class ValueCache(NamedTuple):
                     draft.unlink()
             with suppress(FileNotFoundError):
                 return self._open(name, is_shared)
+
             draft = self.directory.parent / f"draft-{os.urandom(8).hex()}"
             try:
                 with draft.open("wb") as file:
@@ -61,40 +63,44 @@ class ValueCache(NamedTuple):
             return buffer
 
     def _open(self, name: str, is_shared: bool) -> Any:
-        single = self.directory / name
-        shared = self.directory / (name + SHARED)
+        single_path = self.directory / name
+        shared_path = self.directory / (name + SHARED)
         with suppress(FileNotFoundError):
             if not is_shared:
-                return private_buffer(single, is_shared=True)
-            single.rename(shared)
-        os.utime(shared)
-        return private_buffer(shared, is_shared=True)
+                return private_buffer(single_path, is_shared=True)
+            single_path.rename(shared_path)
+        os.utime(shared_path)
+        return private_buffer(shared_path, is_shared=True)
 
     def _make_room(self, size: int) -> None:
         """Delete the least recently used values that exceed the limits. Raises OSError if `size` bytes do not fit."""
-        others = self._others()
-        room = shutil.disk_usage(self.directory).free + sum(each[1] for each in others) - SPARE_BYTES - size
-        if room < 0:
+        entries = self._others()
+        available_bytes = (
+            shutil.disk_usage(self.directory).free + sum(entry[1] for entry in entries) - SPARE_BYTES - size
+        )
+        if available_bytes < 0:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), str(self.directory))
-        left = min(CACHE_BYTES, room // DISK_SHARE)
+
+        budget_bytes = min(CACHE_BYTES, available_bytes // DISK_SHARE)
         oldest_s = time.time() - UNUSED_S
-        for used_s, length, path in sorted(others, key=lambda each: (each[2].suffix != SHARED, -each[0])):
-            left = left if path.suffix == SHARED else min(left, SINGLE_BYTES)
-            if length <= left and used_s >= oldest_s:
-                left -= length
+        for used_s, length, path in sorted(entries, key=lambda entry: (entry[2].suffix != SHARED, -entry[0])):
+            budget_bytes = budget_bytes if path.suffix == SHARED else min(budget_bytes, SINGLE_BYTES)
+            if length <= budget_bytes and used_s >= oldest_s:
+                budget_bytes -= length
             else:
                 path.unlink(missing_ok=True)
 
     def _others(self) -> list[tuple[float, int, Path]]:
         """Return the time of the last use, the size and the path of each value that this job does not need."""
-        found = []
+        entries = []
         directories = {self.directory}
         with suppress(FileNotFoundError):  # Other processes delete files and directories at the same time.
             directories.update(Path(self.pool_directory).glob("bundles*/*/values") if self.pool_directory else ())
+
         for directory in directories:
             with suppress(FileNotFoundError):
                 for path in directory.iterdir():
                     if directory != self.directory or path.stem not in self.needed:
                         with suppress(FileNotFoundError):
-                            found.append(((status := path.stat()).st_mtime, status.st_size, path))
-        return found
+                            entries.append(((status := path.stat()).st_mtime, status.st_size, path))
+        return entries

@@ -37,12 +37,13 @@ log = logging.getLogger("penstock")
 def entered(bundle: Bundle, digest: str, is_current: bool) -> Iterator[None]:
     """Switch to a bundle's modules, directory and variables for the block. With `is_current`, read its files again."""
     if is_current:
-        read = {name: source.read_again() for name, source in bundle.modules.items()}
-        bundle = bundle._replace(modules={name: source for name, source in read.items() if source is not None})
+        sources = {name: source.read_again() for name, source in bundle.modules.items()}
+        bundle = bundle._replace(modules={name: source for name, source in sources.items() if source is not None})
     if not os.path.exists(bundle.variables_file):  # A study does not keep the values of variables.
         bundle = bundle._replace(variables_file="")
-    tops = {name.partition(".")[0] for name in bundle.modules} | {"__main__"}
-    with TemporaryDirectory(prefix="penstock-debug-") as cache, _restoring(tops), remembering_tasks():
+
+    top_modules = {name.partition(".")[0] for name in bundle.modules} | {"__main__"}
+    with TemporaryDirectory(prefix="penstock-debug-") as cache, _restoring(top_modules), remembering_tasks():
         hooks.registered.clear()
         enter(bundle, Path(cache), None)
         programs.entered = Entered(digest, bundle, Path(cache), lambda: None)
@@ -50,25 +51,26 @@ def entered(bundle: Bundle, digest: str, is_current: bool) -> Iterator[None]:
 
 
 @contextmanager
-def _restoring(tops: set[str]) -> Iterator[None]:
-    """Undo what entering a bundle changes. `tops` has the top-level modules that the bundle replaces."""
+def _restoring(top_modules: set[str]) -> Iterator[None]:
+    """Undo what entering a bundle changes. `top_modules` has the top-level modules that the bundle replaces."""
     lists: list[list[Any]] = [sys.path, sys.meta_path, sys.argv, hooks.registered]
     copies = [*map(list, lists)]
     directory = os.getcwd()
     level = logging.getLogger().level
     variables = dict(os.environ)
-    frozen = dict(modules.frozen)
-    state = dict(vars(programs))
-    replaced = {name: module for name, module in sys.modules.items() if name.partition(".")[0] in tops}
+    saved_frozen = dict(modules.frozen)
+    saved_state = dict(vars(programs))
+    saved_modules = {name: module for name, module in sys.modules.items() if name.partition(".")[0] in top_modules}
+
     vars(programs).update(vars(type(programs)()))
     try:
         yield
     finally:
-        for name in [name for name in sys.modules if name.partition(".")[0] in tops]:
+        for name in [name for name in sys.modules if name.partition(".")[0] in top_modules]:
             del sys.modules[name]
-        sys.modules.update(replaced)
-        for own, before in zip(lists, copies, strict=True):
-            own[:] = before
+        sys.modules.update(saved_modules)
+        for live_list, saved_list in zip(lists, copies, strict=True):
+            live_list[:] = saved_list
         os.chdir(directory)
         logging.getLogger().setLevel(level)
         for name in os.environ.keys() - variables.keys():
@@ -76,28 +78,33 @@ def _restoring(tops: set[str]) -> Iterator[None]:
         os.environ.update(variables)
         time.tzset()
         modules.frozen.clear()
-        modules.frozen.update(frozen)
-        vars(programs).update(state)
+        modules.frozen.update(saved_frozen)
+        vars(programs).update(saved_state)
 
 
-def local_task(queue: str, name: str | None, module: str | None, of_pools: Sequence[str]) -> tuple[Task[..., Any], str]:
+def local_task(
+    queue: str, name: str | None, module: str | None, pool_modules: Sequence[str]
+) -> tuple[Task[..., Any], str]:
     """Return the task for a job, and the module that a pool would import for it. Raises InvalidArgument.
 
-    Unless the user names the `module`, it is one that is imported already, that a pool of the queue uses (`of_pools`),
-    or that is in the current directory and defines a function with the task's name.
+    Unless the user names the `module`, it is one that is imported already, that a pool of the queue uses
+    (`pool_modules`), or that is in the current directory and defines a function with the task's name.
     """
     if module is None and name is not None and (task := find_task(queue, name)):
-        return task, next((each for each in of_pools if sys.modules.keys() & each.split(",")), task.__module__)
+        return task, next(
+            (candidate for candidate in pool_modules if sys.modules.keys() & candidate.split(",")), task.__module__
+        )
+
     search_here()
     problem = ""
-    for each in [module] if module is not None else dict.fromkeys([*of_pools, *_defining(name or queue)]):
+    for candidate in [module] if module is not None else dict.fromkeys([*pool_modules, *_defining(name or queue)]):
         try:
-            with refusing_jobs(each):
-                tasks = choose_tasks(load_tasks(each, [queue]).values(), queue, each)
-            short = next((task.name for task in tasks.values() if name and full_name(task) == name), name)
-            if (found := short or default_task(tasks)) not in tasks:
-                raise InvalidArgument(f"{each} has no task {name!r} for the queue {queue}")
-            return tasks[str(found)], each
+            with refusing_jobs(candidate):
+                tasks = choose_tasks(load_tasks(candidate, [queue]).values(), queue, candidate)
+            short_name = next((task.name for task in tasks.values() if name and full_name(task) == name), name)
+            if (task_name := short_name or default_task(tasks)) not in tasks:
+                raise InvalidArgument(f"{candidate} has no task {name!r} for the queue {queue}")
+            return tasks[str(task_name)], candidate
         except InvalidArgument as error:
             if module is not None:
                 raise
@@ -121,8 +128,15 @@ def warn_of_other_code(job: str, version: str | None, module: str, allowed: Sequ
     """Warn if the local files differ from those of the pool that ran a job with this code `version`."""
     if not version:
         log.warning("it is unknown which version of the code ran %s, so the local code may differ", job)
-    elif version not in (ours := [PoolCode.read(module, some).version for some in {(), tuple(allowed)}]):
-        log.warning("the local code (version %s) differs from the code that ran %s (version %s)", ours[0], job, version)
+    elif version not in (
+        local_versions := [PoolCode.read(module, allowed_modules).version for allowed_modules in {(), tuple(allowed)}]
+    ):
+        log.warning(
+            "the local code (version %s) differs from the code that ran %s (version %s)",
+            local_versions[0],
+            job,
+            version,
+        )
 
 
 def from_script_of_today(function: Any, bundle: Bundle | None) -> Callable[..., Any]:
@@ -132,6 +146,7 @@ def from_script_of_today(function: Any, bundle: Bundle | None) -> Callable[..., 
     """
     if isinstance(function, partial):
         return partial(from_script_of_today(function.func, bundle), *function.args, **function.keywords)
+
     namespace = vars(sys.modules["__main__"])
     is_of_script = getattr(function, "__module__", None) == "__main__"
     if bundle is None or bundle.script is None or (source := bundle.script.read_again()) is None:
@@ -143,6 +158,7 @@ def from_script_of_today(function: Any, bundle: Bundle | None) -> Callable[..., 
             f"{function.__qualname__} has no name under which the script defines it today",
             "leave out --current, or submit a function from the top level of the script",
         )
+
     show_in_tracebacks(source)
     _define(source, namespace)
     is_named = is_of_script and isinstance(getattr(function, "__qualname__", None), str)
@@ -152,33 +168,45 @@ def from_script_of_today(function: Any, bundle: Bundle | None) -> Callable[..., 
 def _define(source: Source, namespace: dict[str, Any]) -> None:
     """Run the imports, definitions and constant assignments at the top level of a script."""
     tree = ast.parse(source.text, source.path)
-    stored = Counter(it.id for it in ast.walk(tree) if isinstance(it, ast.Name) and isinstance(it.ctx, ast.Store))
-    kept = {name for name in stored if name in namespace}  # the globals that keep the values that the job brought
-    future = [node for node in tree.body if isinstance(node, ast.ImportFrom) and node.module == "__future__"]
+    assignment_counts = Counter(
+        child.id for child in ast.walk(tree) if isinstance(child, ast.Name) and isinstance(child.ctx, ast.Store)
+    )
+    stale_names = {
+        name for name in assignment_counts if name in namespace
+    }  # the globals that keep the values that the job brought
+    future_imports = [node for node in tree.body if isinstance(node, ast.ImportFrom) and node.module == "__future__"]
+
     for node in tree.body:
         match node:
-            case ast.Assign([ast.Name(name)], value) | ast.AnnAssign(ast.Name(name), _, value) if stored[name] == 1:
+            case ast.Assign([ast.Name(name)], value) | ast.AnnAssign(ast.Name(name), _, value) if (
+                assignment_counts[name] == 1
+            ):
                 with suppress(ValueError, TypeError):  # The value is not a literal.
                     literal = ast.literal_eval(value)  # type: ignore[arg-type]
                     if name not in namespace or not isinstance(literal, list | dict | set):
                         namespace[name] = literal
-                        kept.discard(name)
+                        stale_names.discard(name)
             case ast.Import() | ast.ImportFrom() | ast.FunctionDef() | ast.AsyncFunctionDef() | ast.ClassDef():
-                old = namespace.get(node.name) if isinstance(node, ast.ClassDef) else None
-                exec(compile(ast.Module([*future, node], []), source.path, "exec", dont_inherit=True), namespace)
-                if isinstance(old, type) and isinstance(node, ast.ClassDef):
-                    _update(old, namespace[node.name])
-                    namespace[node.name] = old
-    if kept:
-        log.warning("these globals keep their old values, since the script is not run: %s", ", ".join(sorted(kept)))
+                old_class = namespace.get(node.name) if isinstance(node, ast.ClassDef) else None
+                exec(
+                    compile(ast.Module([*future_imports, node], []), source.path, "exec", dont_inherit=True), namespace
+                )
+                if isinstance(old_class, type) and isinstance(node, ast.ClassDef):
+                    _update(old_class, namespace[node.name])
+                    namespace[node.name] = old_class
+
+    if stale_names:
+        log.warning(
+            "these globals keep their old values, since the script is not run: %s", ", ".join(sorted(stale_names))
+        )
 
 
-def _update(old: type, new: type) -> None:
+def _update(old_class: type, new_class: type) -> None:
     """Give a class the methods of its new version, because the job's arguments may be instances of the old class."""
-    for name, value in vars(new).items():
+    for name, value in vars(new_class).items():
         if isinstance(value, FunctionType | property | staticmethod | classmethod):
             function = getattr(value, "__func__", None) or getattr(value, "fget", value)
             for cell in getattr(function, "__closure__", None) or ():
-                if cell.cell_contents is new:  # `super()` must find the class that the instances have.
-                    cell.cell_contents = old
-            setattr(old, name, value)
+                if cell.cell_contents is new_class:  # `super()` must find the class that the instances have.
+                    cell.cell_contents = old_class
+            setattr(old_class, name, value)

@@ -71,13 +71,13 @@ class _Origin(JobOrigin):
 class _Printer:
     """A `Reporter` that prints the job's log lines instead of storing them."""
 
-    def progress(self, place: int, fraction: float, text: str) -> None:
+    def progress(self, index: int, fraction: float, text: str) -> None:
         """Drop the report, because a progress bar would disturb the debugger."""
 
-    def log(self, place: int, lines: Sequence[str]) -> None:
+    def log(self, index: int, lines: Sequence[str]) -> None:
         sys.stderr.write("".join(f"{line.removeprefix(STDERR)}\n" for line in lines))
 
-    def cancelled(self, place: int) -> bool:
+    def cancelled(self, index: int) -> bool:
         return False
 
 
@@ -99,6 +99,7 @@ def prepared(
     name = without_suffix(headers.get(TASK))
     if name != headers.get(TASK):
         log.warning("job %s ran on MPI ranks, and runs here on a single rank", job.id)
+
     if pool_option(name) and info["user"] != job._run(ask("whoami"))["user"]:
         user = info["user"] or "an unknown user"
         if not trusts(user):
@@ -106,6 +107,7 @@ def prepared(
                 f"job {job.id} runs code that {user} has chosen, and that code could do anything in your name",
                 "if you trust that user, write job.run_here(trust=True), or penstock job debug --trust",
             )
+
     origin = _Origin(job)
     reference = reference_in(headers) if pool_option(name) else None
     metadata = JobMetadata(job.queue, job.offset, max(1, info["attempt"]), headers, 0, info["submitted_ms"] / 1000)
@@ -114,6 +116,7 @@ def prepared(
         if reference is not None and reference.version:
             bundle = fetch_bundle(origin, reference, metadata)
             stack.enter_context(entered(bundle, reference.digest, is_current))
+
         if name == BUNDLED:
             task = bundled_task(headers.get(TARGET))
         elif name == COMMAND:
@@ -121,12 +124,13 @@ def prepared(
         elif pool_option(name):
             if bundle is None:
                 _use_local_files(job, name, body, None if is_current else info["code"])
-            if (found := function_tasks(job.queue, [EVERYTHING]).get(str(name))) is None:
+            if (function_task := function_tasks(job.queue, [EVERYTHING]).get(str(name))) is None:
                 # Loading the bytecode could crash this process.
                 raise other_python(str(name).removeprefix(f"{CALL}."), [PYTHON])
-            task = found
+            task = function_task
         else:
             task = _task_of_pool(job, name, module, None if is_current else info["code"])
+
         hooks = Hooks()
         stack.callback(hooks.close)
         running = Running(origin, (metadata,), _Printer(), task=task.name)
@@ -154,33 +158,38 @@ def prepared(
 
 def _fetch(job: Job[Any]) -> tuple[Mapping[str, Any], bytes, dict[str, Any]]:
     """Return a job's details, its body, and the headers to run it with."""
-    answer = job._run(job_message(job.queue, job.offset))
-    if answer.body["status"] == "unknown":
+    reply = job._run(job_message(job.queue, job.offset))
+    if reply.body["status"] == "unknown":
         raise NotFound(f"job {job.id} does not exist")
-    if not answer.data:
-        retry = answer.body["retried_as"]
+    if not reply.data:
+        retry_id = reply.body["retried_as"]
         hint = (
-            f"debug its retry, {retry}"
-            if retry
+            f"debug its retry, {retry_id}"
+            if retry_id
             else "a dead job keeps them; a job that is done keeps only those within its queue's --max-kept-arguments"
         )
         raise NotFound(f"the arguments of job {job.id} are no longer kept", hint)
-    (body,), headers = wire.unpack_payload(answer.data)
-    own = {name: value for name, value in ((headers or [None])[0] or {}).items() if name != REUSE}
-    own[TENANT] = answer.body.get("tenant") or answer.body.get("properties", {}).get("tenant")
-    if "scheduled" in answer.body:
-        own[SCHEDULED] = answer.body["scheduled"]
-    own[PARENT_QUEUES] = answer.body.get(INCARNATIONS)
+
+    (body,), headers = wire.unpack_payload(reply.data)
+    job_headers = {name: value for name, value in ((headers or [None])[0] or {}).items() if name != REUSE}
+    job_headers[TENANT] = reply.body.get("tenant") or reply.body.get("properties", {}).get("tenant")
+    if "scheduled" in reply.body:
+        job_headers[SCHEDULED] = reply.body["scheduled"]
+    job_headers[PARENT_QUEUES] = reply.body.get(INCARNATIONS)
     body = job._run(whole(job.queue, job.offset, body))
-    return answer.body, body, {**own, FIRST_JOB: job.id}  # With FIRST_JOB, the job finds the steps that it has saved.
+    return (
+        reply.body,
+        body,
+        {**job_headers, FIRST_JOB: job.id},
+    )  # With FIRST_JOB, the job finds the steps that it has saved.
 
 
 def _task_of_pool(job: Job[Any], name: str | None, module: str | None, version: str | None) -> Task[..., Any]:
     """Import the local task for a job. `version` is the code that ran the job, or None to skip the comparison."""
-    of_pools = _modules_of_pools(job)
-    task, module = local_task(job.queue, name, module, of_pools[:1])
+    pool_modules = _modules_of_pools(job)
+    task, module = local_task(job.queue, name, module, pool_modules[:1])
     if version is not None:
-        warn_of_other_code(job.id, version, module, of_pools[1:])
+        warn_of_other_code(job.id, version, module, pool_modules[1:])
     if task.collective:
         log.warning("%s is an MPI task, and runs here on a single rank", task.name)
     return task
@@ -196,14 +205,14 @@ def _use_local_files(job: Job[Any], name: str | None, body: bytes, version: str 
 def _modules_of_pools(job: Job[Any]) -> list[str]:
     """Return the tasks modules, as one item, and the allowed modules of the pools that work on a job's queue."""
     offers = job._run(pool_offers(job.queue))
-    words = (word for offer in offers for word in offer.info.tasks.split())
-    return [word for word in dict.fromkeys(words) if all(map(str.isidentifier, word.replace(",", ".").split(".")))]
+    entries = (entry for offer in offers for entry in offer.info.tasks.split())
+    return [entry for entry in dict.fromkeys(entries) if all(map(str.isidentifier, entry.replace(",", ".").split(".")))]
 
 
 def _call_function(
     calling: Calling, task: Task[..., Any], body: bytes, headers: Mapping[str, Any], edited: Bundle | None
 ) -> Any:
-    """Make an executor's call, and return its value. With `edited`, the function comes from the script of today."""
+    """Make an executor's call, and return its value. With `edited`, the function is reloaded from the script."""
     if "block" in arguments_of(body):
         raise InvalidArgument(
             "this job is a block of calls", "debug the single job of the call that crashed, or map without chunksize"
@@ -230,7 +239,7 @@ def _call_task(calling: Calling, task: Task[..., Any], body: bytes, headers: Map
     ranks = Ranks(_lone_comm()) if task.collective else None
     if not task.batch:
         return (task._unpack or values.unpack)(calling.call(task, body, headers, ranks))
-    (answer,) = calling.call_batch(task, [checked_arguments(task, body, headers)], ranks).value
-    if isinstance(answer, BaseException):
-        raise answer
-    return answer
+    (result,) = calling.call_batch(task, [checked_arguments(task, body, headers)], ranks).value
+    if isinstance(result, BaseException):
+        raise result
+    return result

@@ -64,9 +64,10 @@ class CallEnds:
         if end.how is not How.RETURNED:  # This includes the wait for a new process, which failures make necessary.
             seconds = max(seconds, self._scheduler.uncounted_s(chunk.chunk, self._jobs.clock.now_s()))
         self._charge(chunk, end.size, seconds / (1 + len(end.earlier)))
-        for each in end.earlier:
-            shared_s = self._scheduler.uncounted_s(each.chunk, self._jobs.clock.now_s())
-            self._charge(each, each.size, shared_s / (1 + len(end.earlier)))
+        for earlier_chunk in end.earlier:
+            shared_s = self._scheduler.uncounted_s(earlier_chunk.chunk, self._jobs.clock.now_s())
+            self._charge(earlier_chunk, earlier_chunk.size, shared_s / (1 + len(end.earlier)))
+
         match decide(end.how, end.size, end.faults, end.seconds, self._describe_size(end, sizer)):
             case Verdict.ACCEPT:
                 self._accept(end, sizer)
@@ -76,8 +77,12 @@ class CallEnds:
                 self._jobs.requeue([*end.earlier, chunk])
             case Verdict.HALVE:
                 self._note_failure(end, sizer)
-                left = [(it.chunk, *span) for it in (*end.earlier, chunk) for span in self._jobs.find_left(it)]
-                self._scheduler.requeue_halves(left, is_suspect=end.how is How.SUSPECTED)
+                unfinished = [
+                    (assignment.chunk, *span)
+                    for assignment in (*end.earlier, chunk)
+                    for span in self._jobs.find_left(assignment)
+                ]
+                self._scheduler.requeue_halves(unfinished, is_suspect=end.how is How.SUSPECTED)
             case Verdict.RUN_SINGLY:
                 self._note_failure(end, sizer)
                 self._scheduler.requeue(chunk.chunk, self._jobs.find_left(chunk), single=True)
@@ -90,20 +95,22 @@ class CallEnds:
                 self._jobs.requeue([chunk])
 
     def report_concurrent(
-        self, ended: Sequence[EndedJob], results: Sequence[bytes | None], faults: Sequence[Fault]
+        self, ended_jobs: Sequence[EndedJob], results: Sequence[bytes | None], faults: Sequence[Fault]
     ) -> None:
-        """Charge and settle concurrent jobs, each of which had its own call. `faults` refers to places in `ended`."""
-        for job, result in zip(ended, results, strict=True):
+        """Charge and settle concurrent jobs, each of which had its own call. `faults` indexes `ended_jobs`."""
+        for job, result in zip(ended_jobs, results, strict=True):
             if result is not None:
                 group = self._in_flight.group(job.batch)
                 self._jobs.time_left.ran(group.task, job.seconds * self._scheduler.concurrency[group.task])
                 self._jobs.renewals.note_success(group)
-        for chunk, same in groupby(ended, attrgetter("chunk")):
-            times = [job.seconds for job in same]
+
+        for chunk, chunk_jobs in groupby(ended_jobs, attrgetter("chunk")):
+            times = [job.seconds for job in chunk_jobs]
             self._charge(self._scheduler.assignment(chunk), len(times), sum(times))
             for seconds in times:
                 self._scheduler.ended(chunk, 1, seconds)
-        messages = [self._in_flight.settle(job.batch, job.place, 1)[0] for job in ended]
+
+        messages = [self._in_flight.settle(job.batch, job.place, 1)[0] for job in ended_jobs]
         self._jobs.settlement.settle(messages, results, faults, 0)
 
     def _charge(self, chunk: Assignment, count: int, seconds: float) -> None:
@@ -124,9 +131,9 @@ class CallEnds:
     def _describe_size(self, end: CallEnd, sizer: BatchSizer | None) -> Sizing:
         if sizer is None:
             return Sizing()
-        each = end.jobs_each
+        per_process = end.jobs_each
         is_on_mpi = self._scheduler.is_on_mpi(end.chunk.chunk)
-        return Sizing(sizer.is_grown(each), each <= sizer.ceiling.proven, sizer.shortest_s, is_on_mpi)
+        return Sizing(sizer.is_grown(per_process), per_process <= sizer.ceiling.proven, sizer.shortest_s, is_on_mpi)
 
     def _accept(self, end: CallEnd, sizer: BatchSizer | None) -> None:
         chunk = end.chunk
@@ -136,6 +143,7 @@ class CallEnds:
             self._jobs.renewals.note_success(group)
         if not faults:
             self._jobs.time_left.ran(group.task, end.seconds)
+
         if sizer is not None:
             self._jobs.ahead.found_short(end.seconds * len(chunk.ranks) / end.size)
             if results := [*filter(None, end.results)]:
@@ -146,13 +154,14 @@ class CallEnds:
             # MPI ranks that fail together may have just one job each, so that no rank has seen a whole list fail.
             if len(chunk.processes) > 1 and have_all_failed(faults, end.size):
                 faults = [*map(as_shared, faults)]
+
         self._settle(end, end.seconds, end.results, faults)
 
     def _fail(self, end: CallEnd, seconds: float) -> None:
         (fault,) = end.faults
         chunk = end.chunk
         is_culprit = bool(self._in_flight.group(chunk.batch).batch_max) and not fault.interrupted
-        faults = [fault._replace(place=end.first + at, is_culprit=is_culprit) for at in range(end.size)]
+        faults = [fault._replace(place=end.first + offset, is_culprit=is_culprit) for offset in range(end.size)]
         self._settle(end, seconds, [None] * end.size, faults)
         if self._jobs.find_left(chunk):
             self._jobs.requeue([chunk])
@@ -163,6 +172,7 @@ class CallEnds:
         if is_last_failure and (spared := self._choose_spared(end, faults)):
             self._spare(end, spared, seconds, results, faults)
             return
+
         culprits = [fault for fault in faults if fault.is_culprit]
         end.record()
         if is_last_failure and not culprits:
@@ -170,15 +180,16 @@ class CallEnds:
         else:
             self._scheduler.batches.note_end(end.chunk.chunk, end.size, bool(culprits))
         self._scheduler.ended(end.chunk.chunk, end.size, seconds)
-        undealt = self._in_flight.find_first_order(end.chunk.batch, end.first, end.size)
+
+        in_delivery_order = self._in_flight.find_first_order(end.chunk.batch, end.first, end.size)
         messages = self._in_flight.settle(end.chunk.batch, end.first, end.size)
         for fault in culprits:
             if not fault.final:
                 self._jobs.culprits.add(messages[fault.place - end.first])
-        if undealt and not faults:  # In their order of delivery, the jobs form few ranges.
+        if in_delivery_order and not faults:  # In their order of delivery, the jobs form few ranges.
             by_job = dict(zip(map(id, messages), results, strict=True))
-            messages = undealt
-            results = [by_job[id(message)] for message in undealt]
+            messages = in_delivery_order
+            results = [by_job[id(message)] for message in in_delivery_order]
         self._jobs.settlement.settle(messages, results, faults, end.first)
 
     def _choose_spared(self, end: CallEnd, faults: Sequence[Fault]) -> list[int]:
@@ -188,9 +199,11 @@ class CallEnds:
         if end.chunk.is_alone:
             return []
         if end.how is How.RETURNED:
-            faults = [it for it in faults if it.is_of_task]
-        failed = (it.place for it in faults if not (it.interrupted or it.is_put_back or it.is_cancelled))
-        return [place for place in failed if not is_cancelled(group.messages[place])]
+            faults = [fault for fault in faults if fault.is_of_task]
+        failed_indexes = (
+            fault.place for fault in faults if not (fault.interrupted or fault.is_put_back or fault.is_cancelled)
+        )
+        return [index for index in failed_indexes if not is_cancelled(group.messages[index])]
 
     def _spare(
         self, end: CallEnd, spared: list[int], seconds: float, results: Sequence[bytes | None], faults: Sequence[Fault]
@@ -200,16 +213,18 @@ class CallEnds:
         batch = end.chunk.batch
         in_flight = self._in_flight
         group = in_flight.group(batch)
-        again = group._replace(messages=[in_flight.settle(batch, place, 1)[0] for place in spared])
-        self._scheduler.search_among(chunk, in_flight.add(again), len(spared))
-        if left := in_flight.left(batch, end.first, end.size):
+
+        spared_group = group._replace(messages=[in_flight.settle(batch, index, 1)[0] for index in spared])
+        self._scheduler.search_among(chunk, in_flight.add(spared_group), len(spared))
+        if unsettled := in_flight.left(batch, end.first, end.size):
             end.record()
         self._scheduler.ended(chunk, end.size, seconds)
-        by_place = {fault.place: fault for fault in faults}
-        for first, size in left:
-            own = [by_place[place] for place in range(first, first + size) if place in by_place]
-            its = results[first - end.first : first - end.first + size]
-            self._jobs.settlement.settle(in_flight.settle(batch, first, size), its, own, first)
+
+        fault_by_index = {fault.place: fault for fault in faults}
+        for first, size in unsettled:
+            range_faults = [fault_by_index[index] for index in range(first, first + size) if index in fault_by_index]
+            range_results = results[first - end.first : first - end.first + size]
+            self._jobs.settlement.settle(in_flight.settle(batch, first, size), range_results, range_faults, first)
 
     def _note_failure(self, end: CallEnd, sizer: BatchSizer | None) -> None:
         """Learn from a batch whose jobs run again, and log its error, which no job records if they then succeed."""

@@ -39,6 +39,7 @@ class CollectiveJobs(MpiStrategy):
             # Handle the cancellation here, because the job's ranks could each see the cancel flag at a different time.
             self._ends.report(CallEnd(How.CANCELLED, assignment, first, 1, faults=[job_cancelled(first, ranks[0])]))
             return
+
         members = [*team.ranks]
         self._calls.add(_Job(self, assignment, group.time_limit_s, team, set(members)))
         metadata = self._jobs.spans.begin(batch, first, jobs.metadata, ranks[0])
@@ -58,6 +59,7 @@ class CollectiveJobs(MpiStrategy):
             # If only the first rank's value is at fault, the other ranks are not waiting for it, and may finish.
             self._answered(job, frame, faults, used, math.inf if faults and faults[0].has_returned else MEMBERS_END_S)
             job.result = job.result or results[0]  # Only the first rank sends one.
+
         if job.is_over:
             self._calls.remove(job)
             self._end(job)
@@ -77,9 +79,9 @@ class CollectiveJobs(MpiStrategy):
             if self._jobs.in_flight.holds(job.assignment.batch, job.assignment.first):
                 yield from job.parts()
 
-    def stop(self, batch: int, place: int) -> None:
+    def stop(self, batch: int, index: int) -> None:
         for job in self._own():
-            if (job.assignment.batch, job.assignment.first) == (batch, place):
+            if (job.assignment.batch, job.assignment.first) == (batch, index):
                 job.cancel()
 
     def take_back(self) -> None:

@@ -64,28 +64,35 @@ class ConcurrentJobs(DispatchStrategy):
         self._jobs.send(Kind.CONCURRENT, assignment, group, jobs)
 
     def ended(self, frame: Frame) -> None:
-        ended, results, faults, runs = unpack_ended(frame.payload)
+        ended_jobs, results, faults, runs = unpack_ended(frame.payload)
         if (doubt := self._jobs.scheduler.doubts.get(frame.rank)) is not None:
-            for job, result in zip(ended, results, strict=True):
+            for job, result in zip(ended_jobs, results, strict=True):
                 task = self._jobs.in_flight.group(job.batch).task
                 doubt.note_call(task, job.seconds * self._jobs.scheduler.concurrency[task], result is not None)
+
         for batch, run in runs:
             self._jobs.record(batch, run, (frame.rank,))
-        if stuck := [(ended[fault.place], fault) for fault in faults if ended[fault.place].stuck_s]:
+
+        if stuck := [(ended_jobs[fault.place], fault) for fault in faults if ended_jobs[fault.place].stuck_s]:
             self._stuck.setdefault(frame.rank, []).extend(stuck)
             for job, fault in stuck:
                 call = Call((frame.rank,), job.batch, job.place, 1, self._jobs.clock.now_s() - job.stuck_s)
                 self._jobs.spans.broken_off([call], fault.error)
             self._jobs.workers.restart(frame.rank)
-            others = [place for place, job in enumerate(ended) if not job.stuck_s]
-            faults = [each._replace(place=others.index(each.place)) for each in faults if each.place in others]
-            ended = [ended[place] for place in others]
-            results = [results[place] for place in others]
-        if ended:
-            self._ends.report_concurrent(ended, results, faults)
+            unstuck_indexes = [index for index, job in enumerate(ended_jobs) if not job.stuck_s]
+            faults = [
+                fault._replace(place=unstuck_indexes.index(fault.place))
+                for fault in faults
+                if fault.place in unstuck_indexes
+            ]
+            ended_jobs = [ended_jobs[index] for index in unstuck_indexes]
+            results = [results[index] for index in unstuck_indexes]
+
+        if ended_jobs:
+            self._ends.report_concurrent(ended_jobs, results, faults)
 
     def note_doubts(self, frame: Frame) -> None:
-        """Note the tasks whose last attempts a process refuses, and take back the jobs that it has just refused."""
+        """Record the tasks whose last attempts a process refuses, and take back the jobs that it has just refused."""
         doubts = self._jobs.scheduler.doubts
         tasks = unpack(frame.payload)
         if frame.chunk:
@@ -105,36 +112,41 @@ class ConcurrentJobs(DispatchStrategy):
         if chunks:
             self._jobs.look_again(long_s)
         # For each rank, the time at which it last started new jobs.
-        latest = {each.rank: each.since_s for each in chunks}
+        last_start_s = {chunk.rank: chunk.since_s for chunk in chunks}
+
         overdue = {}
-        for each in chunks:
-            limit_s = self._jobs.in_flight.group(each.assignment.batch).time_limit_s
-            if limit_s is not None and now_s - each.since_s > limit_s + LATE_S:
-                overdue[each.rank] = each.process, limit_s
+        for chunk in chunks:
+            limit_s = self._jobs.in_flight.group(chunk.assignment.batch).time_limit_s
+            if limit_s is not None and now_s - chunk.since_s > limit_s + LATE_S:
+                overdue[chunk.rank] = chunk.process, limit_s
         for rank, (process, limit_s) in overdue.items():
             if rank not in self._accused or self._accused[rank][0] != process:
-                left = [(each.assignment, span) for each in chunks if each.rank == rank for span in each.left]
-                self._accused[rank] = process, left
+                unfinished = [(chunk.assignment, span) for chunk in chunks if chunk.rank == rank for span in chunk.left]
+                self._accused[rank] = process, unfinished
             self._jobs.workers.kill(rank, process, "Timeout", over_time(limit_s))
-        known = self._long
-        self._long = {each.assignment.chunk for each in chunks if now_s - each.since_s >= long_s}
-        together: Counter[int] = Counter()
-        for each in chunks:
-            together[each.rank] += sum(size for _, size in each.left)
-        for each in chunks:
-            if each.assignment.chunk in self._long and each.assignment.chunk not in known:
-                self._jobs.report_running(self._calls(each.assignment, each.since_s), together[each.rank])
+
+        already_long = self._long
+        self._long = {chunk.assignment.chunk for chunk in chunks if now_s - chunk.since_s >= long_s}
+        jobs_by_rank: Counter[int] = Counter()
+        for chunk in chunks:
+            jobs_by_rank[chunk.rank] += sum(size for _, size in chunk.left)
+        for chunk in chunks:
+            if chunk.assignment.chunk in self._long and chunk.assignment.chunk not in already_long:
+                self._jobs.report_running(self._calls(chunk.assignment, chunk.since_s), jobs_by_rank[chunk.rank])
+
         # A rank counts as full if it has started no job for `long_s` although jobs are waiting.
-        full = [rank for rank, since_s in latest.items() if now_s - since_s >= long_s and self._jobs.scheduler.waiting]
-        if full:
+        full_ranks = [
+            rank for rank, since_s in last_start_s.items() if now_s - since_s >= long_s and self._jobs.scheduler.waiting
+        ]
+        if full_ranks:
             # The ranks cannot keep up, so raise the estimated run time to stop the pool from leasing jobs in advance.
             self._jobs.ahead.found_long(self._jobs.scheduler.ranks)
-        return len(full)
+        return len(full_ranks)
 
-    def stop(self, batch: int, place: int) -> None:
-        for each in self._chunks():
-            if each.assignment.batch == batch and any(0 <= place - first < size for first, size in each.left):
-                self._jobs.workers.restart(each.rank)
+    def stop(self, batch: int, index: int) -> None:
+        for chunk in self._chunks():
+            if chunk.assignment.batch == batch and any(0 <= index - first < size for first, size in chunk.left):
+                self._jobs.workers.restart(chunk.rank)
 
     def died(self, death: Death, chunks: Sequence[Assignment]) -> bool:
         """Handle the death of a worker process, and return whether it was running jobs.
@@ -148,24 +160,27 @@ class ConcurrentJobs(DispatchStrategy):
                 (fault,) = self._jobs.in_flight.take_failures(job.batch, job.place, 1) or [timeout]
                 self._ends.report_concurrent([job], [None], [fault._replace(place=0)])
             chunks = [*scheduler.chunks_of(death.rank)]
+
         since_s = 0.0 if running is None else running.started_ns / 1e9
         if has_failed_jobs := self._settle_failed(chunks, since_s):
             chunks = [*scheduler.chunks_of(death.rank)]
         calls = (call for chunk in chunks for call in self._calls(chunk, since_s))
         self._jobs.spans.broken_off(calls, death.error)
-        left = [(chunk, span) for chunk in chunks for span in self._jobs.find_left(chunk)]
+
+        unfinished = [(chunk, span) for chunk in chunks for span in self._jobs.find_left(chunk)]
         has_crashed = running is not None and running.batch == CONCURRENT
-        if not left:
+        if not unfinished:
             return has_crashed
-        chunk, (place, _) = left[-1]
-        end = CallEnd(How.SUSPECTED, chunk, place, sum(size for _, (_, size) in left), earlier=chunks[:-1])
+
+        chunk, (index, _) = unfinished[-1]
+        end = CallEnd(How.SUSPECTED, chunk, index, sum(size for _, (_, size) in unfinished), earlier=chunks[:-1])
         # The job that caused a kill may have finished since, and left an innocent job behind.
-        process, accused = self._accused.pop(death.rank, (None, left))
+        process, jobs_at_kill = self._accused.pop(death.rank, (None, unfinished))
         if not has_crashed:
             end = end._replace(how=How.STOPPED)
-        elif end.size == 1 and not has_failed_jobs and (process != running or accused == left):
+        elif end.size == 1 and not has_failed_jobs and (process != running or jobs_at_kill == unfinished):
             record = partial(self._jobs.record_aborted, next(self._calls(chunk, since_s)))
-            end = end._replace(how=How.CRASHED, faults=[Fault(place, death.error)], record=record)
+            end = end._replace(how=How.CRASHED, faults=[Fault(index, death.error)], record=record)
         self._ends.report(end)
         return has_crashed
 
@@ -197,8 +212,8 @@ class ConcurrentJobs(DispatchStrategy):
             process = self._jobs.slots.read(rank)
             if process is not None and process.batch == CONCURRENT:
                 for chunk in self._jobs.scheduler.chunks_of(rank):
-                    if left := self._jobs.find_left(chunk):
-                        yield _Chunk(chunk, left, self._began_s(chunk, process.started_ns / 1e9), process)
+                    if unfinished := self._jobs.find_left(chunk):
+                        yield _Chunk(chunk, unfinished, self._began_s(chunk, process.started_ns / 1e9), process)
 
     def _began_s(self, chunk: Assignment, process_s: float) -> float:
         """Return when the chunk started. `process_s` is when its process became ready for concurrent jobs."""
@@ -207,5 +222,5 @@ class ConcurrentJobs(DispatchStrategy):
     def _calls(self, chunk: Assignment, process_s: float) -> Iterator[Call]:
         since_s = self._began_s(chunk, process_s)
         for first, size in self._jobs.find_left(chunk):
-            for place in range(first, first + size):
-                yield Call(chunk.ranks, chunk.batch, place, 1, since_s)
+            for index in range(first, first + size):
+                yield Call(chunk.ranks, chunk.batch, index, 1, since_s)

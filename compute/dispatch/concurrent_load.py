@@ -61,9 +61,9 @@ class Doubt:
         if self.is_probing(task):
             self.probe_ms, self.interval_ms = now_ms + self.interval_ms, min(2 * self.interval_ms, PROBE_MAX_MS)
 
-    def limit_room(self, task: str, room: int, now_ms: int) -> int:
-        """Return how many jobs may start now, if the process has free slots for `room` jobs."""
-        return min(room, int(now_ms >= self.probe_ms)) if self.is_probing(task) else room
+    def limit_room(self, task: str, free_slots: int, now_ms: int) -> int:
+        """Return how many jobs may start now, if the process has free slots for `free_slots` jobs."""
+        return min(free_slots, int(now_ms >= self.probe_ms)) if self.is_probing(task) else free_slots
 
     def is_probing(self, task: str) -> bool:
         """Return whether the process gets only single jobs of this task."""
@@ -90,20 +90,20 @@ class ConcurrentLoad:
 
         Each rank in `ranks` must be idle or running concurrent jobs.
         """
-        found = {}
+        slots_by_rank = {}
         for rank in ranks:
-            held = self._ranks.get(rank)
-            room = self.limits[task] - (0 if held is None else held.jobs[task])
-            if room > 0 and (held is None or (held.suspects == suspects and not held.is_closed)):
-                found[rank] = room
-        return found
+            load = self._ranks.get(rank)
+            free_slots = self.limits[task] - (0 if load is None else load.jobs[task])
+            if free_slots > 0 and (load is None or (load.suspects == suspects and not load.is_closed)):
+                slots_by_rank[rank] = free_slots
+        return slots_by_rank
 
-    def share(self, task: str, count: int, room: Mapping[int, int]) -> tuple[int, int]:
+    def share(self, task: str, count: int, free_slots: Mapping[int, int]) -> tuple[int, int]:
         """Return the rank that gets the next jobs, and how many of the `count` jobs it gets to balance the ranks."""
         limit = self.limits[task]
-        rank = max(room, key=lambda rank: (room[rank], rank))
-        each = ceil((count + sum(limit - free for free in room.values())) / len(room))
-        return rank, min(count, room[rank], each - (limit - room[rank]))
+        rank = max(free_slots, key=lambda rank: (free_slots[rank], rank))
+        balanced_load = ceil((count + sum(limit - free for free in free_slots.values())) / len(free_slots))
+        return rank, min(count, free_slots[rank], balanced_load - (limit - free_slots[rank]))
 
     def add(self, rank: int, task: str, count: int, suspects: int) -> None:
         self._ranks.setdefault(rank, _Rank(suspects)).jobs[task] += count

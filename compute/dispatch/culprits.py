@@ -42,36 +42,44 @@ class Culprits:
         """Return groups with the jobs that run alone, the last attempts and all other jobs, unless they are empty."""
         if not group.batch_max:
             return [group]
-        last = self._source.find_last_retries(group.messages)
-        if not (last or self._latest):
+        last_retries = self._source.find_last_retries(group.messages)
+        if not (last_retries or self._latest):
             return [group]
         metadata = self._source.metadata_of(group.messages)
         if not any(failures for *_, failures in metadata.spans):
             return [group]
-        single = []
-        shared = []
-        others = []
+
+        single_jobs = []
+        last_attempts = []
+        other_jobs = []
         for message, job in zip(group.messages, metadata.each(), strict=True):
-            known = self._earlier if job.offset in last else self._latest
-            if job.failures and (job.queue, job.offset) in known:
-                single.append(message)
-            elif last.get(job.offset):
-                shared.append(message)
+            culprits = self._earlier if job.offset in last_retries else self._latest
+            if job.failures and (job.queue, job.offset) in culprits:
+                single_jobs.append(message)
+            elif last_retries.get(job.offset):
+                last_attempts.append(message)
             else:
-                others.append(message)
-        apart = group._replace(messages=single, is_single=True), group._replace(messages=shared, is_last=True)
-        return [each for each in (*apart, group._replace(messages=others)) if each.messages]
+                other_jobs.append(message)
+
+        separate_groups = (
+            group._replace(messages=single_jobs, is_single=True),
+            group._replace(messages=last_attempts, is_last=True),
+        )
+        return [part for part in (*separate_groups, group._replace(messages=other_jobs)) if part.messages]
 
     def separate_concurrent(self, group: Group, is_probing: bool) -> list[Group]:
         """Cut a group of concurrent jobs wherever last attempts begin or end. The jobs keep their order.
 
         While a process `is_probing`, all retries are treated as last attempts.
         """
-        last = self._source.find_last_retries(group.messages)
-        only = self._source.find_only_attempts(group.messages)
-        if not (last or only or is_probing):
+        last_retries = self._source.find_last_retries(group.messages)
+        only_attempts = self._source.find_only_attempts(group.messages)
+        if not (last_retries or only_attempts or is_probing):
             return [group]
+
         jobs = self._source.metadata_of(group.messages).each()
-        are_last = ((is_probing or job.offset in last) if job.failures else job.offset in only for job in jobs)
+        are_last = (
+            (is_probing or job.offset in last_retries) if job.failures else job.offset in only_attempts for job in jobs
+        )
         parts = groupby(zip(are_last, group.messages, strict=True), itemgetter(0))
-        return [group._replace(messages=[each for _, each in part], is_last=is_last) for is_last, part in parts]
+        return [group._replace(messages=[message for _, message in part], is_last=is_last) for is_last, part in parts]

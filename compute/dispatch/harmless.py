@@ -20,12 +20,14 @@ class HarmlessFailures:
         self._by_job: OrderedDict[tuple[str, int], list[Harmless]] = OrderedDict()
         self._latest: deque[Harmless] = deque(maxlen=LATEST_MAX)
 
-    def add(self, found: Iterable[Harmless]) -> None:
-        for each in found:
-            _, queue, offset, _ = each
-            known = self._by_job.pop((queue, offset), [])
-            self._by_job[queue, offset] = known if each in known else [each, *known[: EACH_MAX - 1]]
-            self._latest.append(each)
+    def add(self, failures: Iterable[Harmless]) -> None:
+        for failure in failures:
+            _, queue, offset, _ = failure
+            job_failures = self._by_job.pop((queue, offset), [])
+            self._by_job[queue, offset] = (
+                job_failures if failure in job_failures else [failure, *job_failures[: EACH_MAX - 1]]
+            )
+            self._latest.append(failure)
             if len(self._by_job) > IN_HAND_MAX:
                 self._by_job.popitem(last=False)
 
@@ -34,5 +36,5 @@ class HarmlessFailures:
 
         Last attempts also bring the latest findings, which may concern retries that the process has already run.
         """
-        own = (each for job in jobs.each() for each in self._by_job.get((job.queue, job.offset), ()))
-        return [*own, *self._latest] if jobs.last else [*own]
+        job_failures = (failure for job in jobs.each() for failure in self._by_job.get((job.queue, job.offset), ()))
+        return [*job_failures, *self._latest] if jobs.last else [*job_failures]

@@ -31,7 +31,7 @@ class JobSpans:
         # The unfinished tracing spans, keyed by (batch number, job index).
         self._begun: dict[tuple[int, int], ProcessSpan] = {}
 
-    def begin(self, batch: int, place: int, metadata: BatchMetadata, rank: int) -> BatchMetadata:
+    def begin(self, batch: int, index: int, metadata: BatchMetadata, rank: int) -> BatchMetadata:
         """Start the tracing span of a job that runs in several processes.
 
         Return a copy of `metadata` that makes this span the parent of the spans that those processes create.
@@ -39,21 +39,21 @@ class JobSpans:
         span = None if self._tracing is None else self._tracing.begin([*metadata.each()], rank)
         if span is None:
             return metadata
-        self._begun[batch, place] = span
+        self._begun[batch, index] = span
         return metadata._replace(headers=[{**(headers or {}), **span.header} for headers in metadata.headers or [None]])
 
-    def end(self, batch: int, place: int, fault: Fault | None, otherwise: str = "") -> None:
+    def end(self, batch: int, index: int, fault: Fault | None, abort_reason: str = "") -> None:
         """End the tracing span that `begin` started for a job.
 
-        If the job was aborted without an error of its own, `otherwise` is recorded as the reason.
+        If the job was aborted without an error of its own, `abort_reason` is recorded as the reason.
         """
-        span = self._begun.pop((batch, place), None)
+        span = self._begun.pop((batch, index), None)
         if span is None:
             return
         if fault is not None:
             _fail(span, fault.error)
-        elif otherwise:
-            span.fail("Interrupted", otherwise)
+        elif abort_reason:
+            span.fail("Interrupted", abort_reason)
         span.end()
 
     def broken_off(self, calls: Iterable[Call], error: bytes) -> None:
@@ -67,13 +67,13 @@ class JobSpans:
                 if span is None:
                     assert self._tracing is not None
                     messages = self._in_flight.group(batch).messages[first : first + size]
-                    began_ns = 1000 * self._clock.wall_us(since_s)
-                    span = self._tracing.begin([*self._source.metadata_of(messages).each()], ranks[0], began_ns)
+                    started_ns = 1000 * self._clock.wall_us(since_s)
+                    span = self._tracing.begin([*self._source.metadata_of(messages).each()], ranks[0], started_ns)
                 if span is not None:
                     _fail(span, error)
                     span.end()
 
 
 def _fail(span: ProcessSpan, error: bytes) -> None:
-    why = unpack(error)
-    span.fail(why["type"], why["message"])
+    details = unpack(error)
+    span.fail(details["type"], details["message"])

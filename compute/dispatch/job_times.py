@@ -49,48 +49,48 @@ class JobTimes:
         if seconds > count * self._longest_s.get(kind, 0.0):
             self._longest_s[kind] = seconds / count
 
-    def chunk_ended(self, kind: str, seconds_each: float) -> None:
+    def chunk_ended(self, kind: str, per_job_s: float) -> None:
         # The old average and the new time count equally, so the average follows a change quickly and soon forgets an
         # outlier.
-        known = self._lately_s.get(kind)
-        self._lately_s[kind] = seconds_each if known is None else 0.5 * known + 0.5 * seconds_each
+        average_s = self._lately_s.get(kind)
+        self._lately_s[kind] = per_job_s if average_s is None else 0.5 * average_s + 0.5 * per_job_s
 
-    def found_long(self, kind: str, seconds_each: float) -> None:
-        """Raise the estimated run time for this `kind` of job (task and needs) to at least `seconds_each`."""
-        self._lately_s[kind] = max(seconds_each, self._lately_s.get(kind, 0.0))
+    def found_long(self, kind: str, per_job_s: float) -> None:
+        """Raise the estimated run time for this `kind` of job (task and needs) to at least `per_job_s`."""
+        self._lately_s[kind] = max(per_job_s, self._lately_s.get(kind, 0.0))
 
 
-def chunk_size(waiting: int, ranks: int, seconds_each: float | None, bytes_each: float) -> int:
+def chunk_size(waiting: int, ranks: int, per_job_s: float | None, bytes_per_job: float) -> int:
     """Return how many jobs to send to a rank at once.
 
-    `waiting` is the number of waiting jobs with the same task and resource needs. `seconds_each` is the run time of one
+    `waiting` is the number of waiting jobs with the same task and resource needs. `per_job_s` is the run time of one
     job, or None if it is unknown.
     """
     size = ceil(waiting / (2 * ranks))
-    if seconds_each is None:
+    if per_job_s is None:
         size = min(size, FIRST_CHUNK)
-    elif seconds_each > 0:
-        size = max(size, int(CHUNK_SECONDS_MIN / seconds_each))
-        size = min(size, int(CHUNK_SECONDS / seconds_each))
-    return max(1, min(size, CHUNK_MAX, most_by_size(bytes_each)))
+    elif per_job_s > 0:
+        size = max(size, int(CHUNK_SECONDS_MIN / per_job_s))
+        size = min(size, int(CHUNK_SECONDS / per_job_s))
+    return max(1, min(size, CHUNK_MAX, most_by_size(bytes_per_job)))
 
 
 def mpi_batch_size(
-    available: int, processes: int, seconds_each: float | None, bytes_each: float, limit_s: float
+    available: int, processes: int, per_job_s: float | None, bytes_per_job: float, limit_s: float
 ) -> int:
     """Return how many of the `available` jobs to put in the next MPI batch.
 
-    `seconds_each` is the time that one job adds to a batch. If it is None (unknown), the jobs may be long, so every
+    `per_job_s` is the time that one job adds to a batch. If it is None (unknown), the jobs may be long, so every
     process gets only one job.
 
     A batch takes as long as its busiest process, so every process gets the same number of jobs if there are enough. The
     time limit applies to the whole batch, so the batch is sized to stay well below it.
     """
-    one_each = min(processes, max(1, int(MPI_BATCH_BYTES_MAX / max(bytes_each, 1))))
-    by_time = 0 if seconds_each is None else int(min(MPI_BATCH_SECONDS, limit_s / 4) / max(seconds_each, 1e-9))
-    size = min(available, max(one_each, min(by_time, CHUNK_MAX, most_by_size(bytes_each))))
+    min_size = min(processes, max(1, int(MPI_BATCH_BYTES_MAX / max(bytes_per_job, 1))))
+    max_by_time = 0 if per_job_s is None else int(min(MPI_BATCH_SECONDS, limit_s / 4) / max(per_job_s, 1e-9))
+    size = min(available, max(min_size, min(max_by_time, CHUNK_MAX, most_by_size(bytes_per_job))))
     return size - size % processes if size > processes else size
 
 
-def most_by_size(bytes_each: float) -> int:
-    return int(CHUNK_BYTES_MAX / max(bytes_each, 1))
+def most_by_size(bytes_per_job: float) -> int:
+    return int(CHUNK_BYTES_MAX / max(bytes_per_job, 1))

@@ -56,21 +56,21 @@ class LeaseAhead:
         """Return whether these are at most FEW_JOBS jobs, which will probably finish well within BRIEF_S."""
         return jobs <= FEW_JOBS and self.seconds_each is not None and self.seconds_each < BRIEF_S / 4
 
-    def ended(self, seconds_each: float) -> None:
-        """Update the average run time of a job, after jobs have finished in `seconds_each` seconds each."""
-        known = self.seconds_each
-        self.seconds_each = seconds_each if known is None else 0.8 * known + 0.2 * seconds_each
+    def ended(self, per_job_s: float) -> None:
+        """Update the average run time of a job, after jobs have finished in `per_job_s` seconds each."""
+        average_s = self.seconds_each
+        self.seconds_each = per_job_s if average_s is None else 0.8 * average_s + 0.2 * per_job_s
 
-    def found_short(self, seconds_each: float) -> None:
-        """Lower the estimated run time of a job to at most `seconds_each`, after a call of a batch task.
+    def found_short(self, per_job_s: float) -> None:
+        """Lower the estimated run time of a job to at most `per_job_s`, after a call of a batch task.
 
         These calls finish too rarely for the moving average to adapt by itself.
         """
-        self.seconds_each = min(self.seconds_each or seconds_each, seconds_each)
+        self.seconds_each = min(self.seconds_each or per_job_s, per_job_s)
 
-    def found_long(self, seconds_each: float) -> None:
-        """Raise the estimated run time of a job to at least `seconds_each`, because a job has already run that long."""
-        self.seconds_each = max(self.seconds_each or 0.0, seconds_each)
+    def found_long(self, per_job_s: float) -> None:
+        """Raise the estimated run time of a job to at least `per_job_s`, because a job has already run that long."""
+        self.seconds_each = max(self.seconds_each or 0.0, per_job_s)
 
     def was_idle(self) -> None:
         """Forget the estimated run time of a job, because the queue is empty and all jobs have finished.
@@ -103,22 +103,24 @@ class QueueShares:
         """Record that `jobs` jobs from this queue used a total of `seconds` of rank time."""
         factor = 0.5 ** ((now_s - self._faded_s) / HALF_LIFE_S)
         self._faded_s = self._latest_s[queue] = now_s
-        for each in self._used_s:
-            self._used_s[each] *= factor
+        for name in self._used_s:
+            self._used_s[name] *= factor
         self._used_s[queue] += seconds
         self._seconds_each[queue] += 0.2 * (seconds / jobs - self._seconds_each[queue])
 
-    def count_busy(self, held: Mapping[str, int], now_s: float) -> int:
-        """Return how many queues have work. `held` counts the pool's jobs by queue."""
-        return sum(bool(held.get(queue)) or now_s - at_s < RECENT_S for queue, at_s in self._latest_s.items())
+    def count_busy(self, jobs_by_queue: Mapping[str, int], now_s: float) -> int:
+        """Return how many queues have work. `jobs_by_queue` counts the pool's jobs by queue."""
+        return sum(bool(jobs_by_queue.get(queue)) or now_s - at_s < RECENT_S for queue, at_s in self._latest_s.items())
 
-    def order(self, held: Mapping[str, int]) -> list[str]:
-        """Return the queues in the order in which they should get ranks. `held` counts the pool's jobs by queue."""
+    def order(self, jobs_by_queue: Mapping[str, int]) -> list[str]:
+        """Return the queues in the order in which they should get ranks. `jobs_by_queue` counts the pool's jobs."""
 
-        def use(queue: str) -> float:
-            return (self._used_s[queue] + held.get(queue, 0) * self._seconds_each[queue]) / self._weights[queue]
+        def compute_usage(queue: str) -> float:
+            return (self._used_s[queue] + jobs_by_queue.get(queue, 0) * self._seconds_each[queue]) / self._weights[
+                queue
+            ]
 
-        return sorted(self._weights, key=use)
+        return sorted(self._weights, key=compute_usage)
 
 
 class NextLease:
@@ -135,20 +137,20 @@ class NextLease:
         self.untried = {*queues}  # These queues have neither delivered jobs nor been found empty.
         self._last: str | None = None  # The queue of the latest lease.
 
-    def ended(self, queue: str, seconds_each: float) -> None:
+    def ended(self, queue: str, per_job_s: float) -> None:
         """Update the average run time of a queue's jobs."""
-        self._seconds_each[queue] = (self._seconds_each.get(queue, seconds_each) + seconds_each) / 2
+        self._seconds_each[queue] = (self._seconds_each.get(queue, per_job_s) + per_job_s) / 2
 
     def note_lease(self, queue: str, order: Sequence[str], has_more: bool) -> None:
-        """Note that a request for the queues in `order` has brought jobs of `queue`."""
+        """Record that a request for the queues in `order` has brought jobs of `queue`."""
         self._chances.subtract(takewhile(queue.__ne__, order))
         self._chances[queue] = CHANCES if has_more else 0
         self._last = queue
         if self.untried:
-            self.untried = {each for each in self.untried if each != queue and self._chances[each] > 0}
+            self.untried = {name for name in self.untried if name != queue and self._chances[name] > 0}
 
     def note_return(self, queue: str) -> None:
-        """Note that the pool has returned jobs to a queue, which is therefore not empty."""
+        """Record that the pool has returned jobs to a queue, which is therefore not empty."""
         self._chances[queue] = CHANCES
 
     def find_queue(self, order: Sequence[str]) -> str | None:
@@ -158,15 +160,17 @@ class NextLease:
         """
         return next((queue for queue in order if self._chances[queue] > 0), self._last)
 
-    def count_ahead(self, queue: str, held: Mapping[str, int], ranks: int) -> tuple[int, int]:
+    def count_ahead(self, queue: str, jobs_by_queue: Mapping[str, int], ranks: int) -> tuple[int, int]:
         """Return how many jobs of `queue` the pool may lease in advance: now, and if it held no jobs.
 
-        `held` counts the pool's jobs by queue.
+        `jobs_by_queue` counts the pool's jobs by queue.
         """
-        held_s = sum(count * min(self._seconds_each.get(each, FIRST_S), AHEAD_S) for each, count in held.items())
+        pending_s = sum(
+            count * min(self._seconds_each.get(name, FIRST_S), AHEAD_S) for name, count in jobs_by_queue.items()
+        )
         ahead_s = AHEAD_S * ranks
-        each_s = max(self._seconds_each.get(queue, FIRST_S), 1e-9)
-        return int(max(0.0, ahead_s - held_s) / each_s), int(ahead_s / each_s)
+        per_job_s = max(self._seconds_each.get(queue, FIRST_S), 1e-9)
+        return int(max(0.0, ahead_s - pending_s) / per_job_s), int(ahead_s / per_job_s)
 
 
 class TimeLeft:
@@ -179,12 +183,12 @@ class TimeLeft:
     a run has finished, the estimate is the task's time limit or, without one, half of the pool's lifetime. A wrong
     estimate wastes rank time but causes no failure: the job is interrupted and starts again in another pool.
 
-    `began_s` is the time at which the pool started.
+    `started_s` is the time at which the pool started.
     """
 
-    def __init__(self, ending: Ending, began_s: float) -> None:
+    def __init__(self, ending: Ending, started_s: float) -> None:
         self._save_s = ending.save_s
-        self._half_s = (ending.save_s - began_s) / 2
+        self._half_s = (ending.save_s - started_s) / 2
         self._longest_s: dict[str, float] = {}  # The longest run time so far, by task.
 
     def ran(self, task: str, seconds: float) -> None:

@@ -23,17 +23,17 @@ class MpiRules:
         self._times = times
         self._used: dict[int, list[tuple[int, ...]]] = {}  # The sets of ranks that were chosen lately, by their size.
 
-    def choose(self, free: Sequence[int], shape: Shape) -> tuple[int, ...]:
+    def choose(self, free_ranks: Sequence[int], shape: Shape) -> tuple[int, ...]:
         """Choose ranks among the free ones, preferring ranks that have worked together before.
 
         If the ranks differ in their hosts or GPUs, only those ranks have a world that is still running.
         """
-        used = self._used.setdefault(shape.ranks, [])
-        found = min(filter({*free}.issuperset, used), default=None)
-        if found is None:
-            found = tuple(free[: shape.ranks])
-            used[:] = [found, *used[: self._ranks.count // shape.ranks]]
-        return found
+        recent_sets = self._used.setdefault(shape.ranks, [])
+        ranks = min(filter({*free_ranks}.issuperset, recent_sets), default=None)
+        if ranks is None:
+            ranks = tuple(free_ranks[: shape.ranks])
+            recent_sets[:] = [ranks, *recent_sets[: self._ranks.count // shape.ranks]]
+        return ranks
 
     def gives_way(self, jobs: Waiting) -> bool:
         """Return whether these jobs form a batch that must let older jobs go first."""
@@ -44,12 +44,13 @@ class MpiRules:
 
         Return () if no running batch is suitable.
         """
-        seconds_each = self._times.lately_s(jobs.kind)
+        per_job_s = self._times.lately_s(jobs.kind)
         shape = jobs.shape
-        if not shape.is_batch or seconds_each is None:
+        if not shape.is_batch or per_job_s is None:
             return ()
-        if seconds_each * shape.jobs >= CHUNK_SECONDS or self._waiting.count_of(jobs.kind) < shape.jobs:
+        if per_job_s * shape.jobs >= CHUNK_SECONDS or self._waiting.count_of(jobs.kind) < shape.jobs:
             return ()
+
         for running in self._ranks.of_mpi.values():
             ranks = running.assignment.ranks
             is_alike = (running.waiting.kind, running.waiting.shape) == (jobs.kind, shape)
@@ -61,15 +62,17 @@ class MpiRules:
     def batch_size(self, jobs: Waiting) -> int:
         shape = jobs.shape
         # Leave a fair share of the jobs for other sets of ranks that can run a batch at the same time.
-        fair = ceil(self._waiting.count_of(jobs.kind) / (self._ranks.count // shape.ranks * shape.jobs)) * shape.jobs
-        seconds_each = self._times.lately_s(jobs.kind)
-        return mpi_batch_size(min(jobs.count, fair), shape.jobs, seconds_each, jobs.bytes_each, jobs.limit_s)
+        fair_size = (
+            ceil(self._waiting.count_of(jobs.kind) / (self._ranks.count // shape.ranks * shape.jobs)) * shape.jobs
+        )
+        per_job_s = self._times.lately_s(jobs.kind)
+        return mpi_batch_size(min(jobs.count, fair_size), shape.jobs, per_job_s, jobs.bytes_each, jobs.limit_s)
 
     def has_suspects(self) -> bool:
         """Return whether a job is suspected of having crashed an MPI world that it shared with other jobs.
 
         If so, MPI jobs run one at a time, to identify the job that causes the crash.
         """
-        return any(each.suspects and each.shape.is_collective for each in self._waiting.wide) or any(
+        return any(jobs.suspects and jobs.shape.is_collective for jobs in self._waiting.wide) or any(
             running.waiting.suspects for running in self._ranks.of_mpi.values()
         )

@@ -15,8 +15,8 @@ class Assignment(NamedTuple):
     """A chunk (jobs that are sent to a rank together) and the ranks that run it.
 
     The chunk consists of the `size` jobs that start at index `first` of the batch of leased jobs with the number
-    `batch`. `single` is true if even a batch task is called once for each of these jobs. `each` is the number of ranks
-    that one process occupies.
+    `batch`. `single` is true if even a batch task is called once for each of these jobs. `ranks_per_process` is the
+    number of ranks that one process occupies.
     """
 
     chunk: int

@@ -56,17 +56,18 @@ class Renewals:
         """Return whether the last retries among these jobs may have their process replaced. Warn at the limit."""
         if (account := self._accounts.get((group.queue, group.task))) is None:
             return False
-        left_s = account.repaid_s[0] - now_s
-        if left_s > 0 and now_s >= account.warned_s + WARN_S:
+
+        remaining_s = account.repaid_s[0] - now_s
+        if remaining_s > 0 and now_s >= account.warned_s + WARN_S:
             account.warned_s = now_s
             log.warning(
                 "failures of the task %s have cost too many new processes, so last attempts get none for %d s: if an "
                 "input breaks a process meanwhile, good jobs can die, and `penstock job retry %s` runs them again",
                 group.task,
-                math.ceil(left_s),
+                math.ceil(remaining_s),
                 group.queue,
             )
-        return left_s <= 0
+        return remaining_s <= 0
 
     def begin(self, group: Group, rank: int, now_s: float, is_after_sharing: bool = False) -> None:
         """Start timing the replacement of a rank's process. It counts at once, with the least possible cost.
@@ -76,6 +77,7 @@ class Renewals:
         """
         if earlier := self._by_rank.get(rank):  # A process may ask before it has reported its first call.
             self.note_call(rank, earlier.drained_s, 0.0, now_s)
+
         account = self._accounts[group.queue, group.task]
         if is_after_sharing and rank not in account.excused:
             account.excused.add(rank)
@@ -84,7 +86,7 @@ class Renewals:
         self._by_rank[rank] = _Replacement(group.queue, account, now_s, now_s)
 
     def note_call(self, rank: int, assigned_s: float, run_s: float, now_s: float) -> None:
-        """Note the end of a call. The first call of a new process belongs to its cost, since it may load a model.
+        """Record the end of a call. The first call of a new process belongs to its cost, since it may load a model.
 
         The time for which that call has waited is charged to the queue that has caused the replacement.
         """
@@ -93,6 +95,7 @@ class Renewals:
         if assigned_s < replacement.began_s:
             replacement.drained_s = now_s
             return
+
         account = self._by_rank.pop(rank).account
         idle_s = max(0.0, assigned_s - replacement.drained_s)
         cost_s = min(now_s - replacement.began_s - idle_s, now_s - account.counted_s)

@@ -39,7 +39,7 @@ class SearchTurns:
     @property
     def paused(self) -> int:
         """The number of jobs that are set aside."""
-        return sum(each.count for each in self._waiting.paused) if self._waiting.paused else 0
+        return sum(jobs.count for jobs in self._waiting.paused) if self._waiting.paused else 0
 
     @property
     def is_next(self) -> bool:
@@ -61,12 +61,12 @@ class SearchTurns:
         self._until_ms = now_ms + ANSWER_MS
         standings = {jobs: standing_of(jobs) for jobs in self._waiting.take_all()}
 
-        def place(jobs: Waiting) -> tuple[tuple[int, int], bool]:
+        def sort_key(jobs: Waiting) -> tuple[tuple[int, int], bool]:
             order, is_fair = standings[jobs]
             return order, jobs.is_apart if is_fair else not jobs.is_apart
 
         paused = self._waiting.paused
-        for jobs in sorted(standings, key=place):
+        for jobs in sorted(standings, key=sort_key):
             if paused or jobs.is_apart:
                 paused.append(jobs)
             else:

@@ -58,7 +58,7 @@ class DispatchStrategy(ABC):
         """
 
     @abstractmethod
-    def stop(self, batch: int, place: int) -> None:
+    def stop(self, batch: int, index: int) -> None:
         """Kill a cancelled job whose grace period has expired, if this strategy is running it."""
 
     @abstractmethod

@@ -43,23 +43,24 @@ class Sizing(NamedTuple):
     is_on_mpi: bool = False
 
 
-def decide(how: How, jobs: int, faults: Sequence[Fault], seconds: float, sizing: Sizing) -> Verdict:
+def decide(end_kind: How, jobs: int, faults: Sequence[Fault], seconds: float, sizing: Sizing) -> Verdict:
     """Return the verdict on a call of `jobs` jobs. `faults` has the errors of its jobs, or the error of the call."""
-    if how is How.STOPPED:
+    if end_kind is How.STOPPED:
         return Verdict.REPEAT
-    if how is How.SUSPECTED:
+    if end_kind is How.SUSPECTED:
         return Verdict.HALVE
-    if how is How.RETURNED:
+    if end_kind is How.RETURNED:
         # If all jobs have failed at a new size, the task may have caught an error that the size has caused.
         if sizing.is_grown and not sizing.is_proven and have_all_failed(faults, jobs):
             return Verdict.SHRINK
         return Verdict.ACCEPT
+
     (fault,) = faults
     if fault.has_returned and sizing.is_grown:
         return Verdict.STOP_GROWING
     if jobs == 1 or fault.interrupted or fault.has_returned:
         return Verdict.FAIL
-    if how is How.RAISED or sizing.is_on_mpi:
+    if end_kind is How.RAISED or sizing.is_on_mpi:
         return Verdict.HALVE
     # Halving repeats the crash several times, and single calls pay the fixed cost for every job.
     if jobs * sizing.single_s > max(CALL_S, log2(jobs) * seconds):
@@ -69,5 +70,5 @@ def decide(how: How, jobs: int, faults: Sequence[Fault], seconds: float, sizing:
 
 def have_all_failed(faults: Sequence[Fault], jobs: int) -> bool:
     """Return whether a task has failed all of its several jobs, so that it has singled out none of them."""
-    called = [fault for fault in faults if not fault.is_cancelled]
-    return len(faults) == jobs and len(called) > 1 and all(fault.is_of_task for fault in called)
+    uncancelled = [fault for fault in faults if not fault.is_cancelled]
+    return len(faults) == jobs and len(uncancelled) > 1 and all(fault.is_of_task for fault in uncancelled)

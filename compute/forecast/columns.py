@@ -33,23 +33,25 @@ def series_of(table: TableFile) -> tuple[TableFile, list[int]]:
     """Return the table in the order of time, and the indexes of its numeric columns. Raises InvalidArgument."""
     lines = [*table.lines]
     table = table._replace(lines=lines[:-1] if len(lines) > 1 and is_summary(lines[-1]) else lines)
-    kept = []
+    series_indexes = []
     is_ordered = False
     has_index = _has_index(table)
-    for place, name in enumerate(table.header.cells):
-        column = table.column(place)
+    for index, name in enumerate(table.header.cells):
+        column = table.column(index)
         dates = [*_dates(column)] if column else []
-        numbers = _numbers(column) if TIME_NAME.fullmatch(name) or (not name and not place) else []
+        numbers = _numbers(column) if TIME_NAME.fullmatch(name) or (not name and not index) else []
+
         if not is_ordered and (dates or numbers):
-            if _is_newest_first(dates or numbers, table, place, must_know=bool(dates or DATE_NAME.fullmatch(name))):
+            if _is_newest_first(dates or numbers, table, index, must_know=bool(dates or DATE_NAME.fullmatch(name))):
                 table = table._replace(lines=[*table.lines][::-1])
             is_ordered = True
+
         is_time = bool(dates) or (bool(numbers) and DATE_NAME.fullmatch(name) is not None)
-        is_index = not place and (has_index or (not name and all(map(str.isdecimal, column))))
+        is_index = not index and (has_index or (not name and all(map(str.isdecimal, column))))
         if not (is_time or is_index or _is_remark(column)):
-            kept.append(place)
-    table.check_names(kept)
-    return table, kept
+            series_indexes.append(index)
+    table.check_names(series_indexes)
+    return table, series_indexes
 
 
 def _has_index(table: TableFile) -> bool:
@@ -73,20 +75,20 @@ def _dates(column: list[str]) -> Iterator[list[Moment]]:
     for pattern, orders in (
         (YEAR_FIRST, [(0, 1, 2)]), (YEAR_LAST, [(2, 0, 1), (2, 1, 0)]), (PERIOD, [(0, 1)]), (MONTH_FIRST, [(1, 0)]),
     ):  # fmt: skip
-        found = [match.groups() for match in map(pattern.fullmatch, column) if match]
-        if len(found) == len(column):
+        matches = [match.groups() for match in map(pattern.fullmatch, column) if match]
+        if len(matches) == len(column):
             for order in orders:
-                moments = [_moment([parts[at] for at in order], parts[3:]) for parts in found]
+                moments = [_moment([parts[index] for index in order], parts[3:]) for parts in matches]
                 if len(order) == 2 or all(moment[1] <= 12 for moment in moments):
                     yield moments
-    named = [moment for moment in map(_named_month, column) if moment]
-    if len(named) == len(column):
-        yield named
+    month_moments = [moment for moment in map(_named_month, column) if moment]
+    if len(month_moments) == len(column):
+        yield month_moments
 
 
 def _moment(date: list[str], time: tuple[str | None, ...]) -> Moment:
-    hour, minute, second, half = time or (None,) * 4
-    hours = int(hour or 0) if half is None else int(hour or 0) % 12 + 12 * (half.lower() == "p")
+    hour, minute, second, am_pm = time or (None,) * 4
+    hours = int(hour or 0) if am_pm is None else int(hour or 0) % 12 + 12 * (am_pm.lower() == "p")
     return _year(date[0]), *map(int, date[1:]), hours, int(minute or 0), float(second or 0)
 
 
@@ -97,17 +99,17 @@ def _year(text: str) -> int:
 
 def _named_month(cell: str) -> Moment | None:
     """Read a date such as "Mar-26", "March 2026", "3 Mar 2026" or "Mar 3, 2026"."""
-    words = re.findall(r"[^\W\d]+", cell[:40])
+    names = re.findall(r"[^\W\d]+", cell[:40])
     numbers = re.findall(r"\d+", cell[:40])
-    if len(words) != 1 or not 1 <= len(numbers) <= 2:
+    if len(names) != 1 or not 1 <= len(numbers) <= 2:
         return None
-    month = next((at for at, name in enumerate(MONTHS) if re.match(name, words[0], re.IGNORECASE)), None)
+    month = next((index for index, name in enumerate(MONTHS) if re.match(name, names[0], re.IGNORECASE)), None)
     if len(numbers[0]) == 4:
         numbers.reverse()
     return None if month is None else (_year(numbers[-1]), month, *map(int, numbers[:-1]))
 
 
-def _is_newest_first(readings: list[list[Moment]], table: TableFile, place: int, must_know: bool) -> bool:
+def _is_newest_first(readings: list[list[Moment]], table: TableFile, column_index: int, must_know: bool) -> bool:
     """Return whether the moments descend. With `must_know`, raise InvalidArgument if they are in no order."""
     if any(sorted(moments) == moments for moments in readings):
         return False
@@ -115,16 +117,17 @@ def _is_newest_first(readings: list[list[Moment]], table: TableFile, place: int,
         return True
     if not must_know:
         return False
+
     moments = readings[0]
-    rises = moments[0] <= moments[-1]
-    at = next(
-        at
-        for at in range(1, len(moments))
-        if moments[at] != moments[at - 1] and (moments[at] > moments[at - 1]) != rises
+    is_rising = moments[0] <= moments[-1]
+    row = next(
+        row
+        for row in range(1, len(moments))
+        if moments[row] != moments[row - 1] and (moments[row] > moments[row - 1]) != is_rising
     )
-    line = [*table.lines][at]
+    line = [*table.lines][row]
     raise InvalidArgument(
-        f"{table.where(line.number, place)}: {line.cells[place]!r} is out of order",
+        f"{table.where(line.number, column_index)}: {line.cells[column_index]!r} is out of order",
         "sort the rows by date, and write dates as 2026-03-01",
     )
 

@@ -84,55 +84,56 @@ def run_demo(
     `progress` is called with (done, failed, total). Raises NotFound or InvalidArgument if the series file cannot be
     read. Raises PenstockError if the pool exits before the jobs finish, or if no job finishes for a minute.
     """
-    known = load_series(series)
+    dataset = load_series(series)
     env = {VARIABLE: str(series.resolve()) if series is not None else ""}
-    arguments = random_jobs(known, jobs, skipped=len(MACRO_DATES) if series == MACRO else 0)
-    with tempfile.TemporaryDirectory(prefix="penstock-demo-") as folder:
-        log = Path(folder, "pool.log")
-        config = PoolConfig(endpoint, QUEUE, demo_tasks.__name__, ranks, state_dir=Path(folder, "pools"), env=env)
+    arguments = random_jobs(dataset, jobs, skipped=len(MACRO_DATES) if series == MACRO else 0)
+    with tempfile.TemporaryDirectory(prefix="penstock-demo-") as directory:
+        log = Path(directory, "pool.log")
+        config = PoolConfig(endpoint, QUEUE, demo_tasks.__name__, ranks, state_dir=Path(directory, "pools"), env=env)
         with connect(endpoint) as client:
             client.create_queue(QUEUE, exist_ok=True)
             pool = spawn_pool(config, log=log)
             try:
-                before = client.describe(QUEUE)
+                initial_info = client.describe(QUEUE)
                 submitted = client.submit_many(QUEUE, arguments)
-                results = _results(client, pool, log, submitted, before, progress)
+                results = _results(client, pool, log, submitted, initial_info, progress)
                 state = _last_state(pool, sum(result is not None for result in results.values()))
                 past_error = demo_tasks.backtest.submit(client).result(timeout=STUCK_S)
                 jobs_by_rank = demo_tasks.count_forecasts.submit(client).result(timeout=STUCK_S)
             finally:
                 pool.stop()
-    return _report(known, submitted, arguments, results, state, past_error, jobs_by_rank)
+    return _report(dataset, submitted, arguments, results, state, past_error, jobs_by_rank)
 
 
-def random_jobs(known: Series, count: int, skipped: int = 0) -> list[dict[str, Any]]:
+def random_jobs(dataset: Series, count: int, skipped: int = 0) -> list[dict[str, Any]]:
     """Return the arguments of reproducible random jobs with ten assets each, omitting the first `skipped` assets."""
     random = np.random.default_rng(SEED)
-    low = min(WINDOWS[0], known.steps)
-    high = min(WINDOWS[1], known.steps + 1)
-    every = np.tile(np.arange(skipped, len(known.names)), (count, 1))
-    assets = random.permuted(every, axis=1)[:, :ASSETS_EACH].tolist()
+    low = min(WINDOWS[0], dataset.steps)
+    high = min(WINDOWS[1], dataset.steps + 1)
+    all_assets = np.tile(np.arange(skipped, len(dataset.names)), (count, 1))
+    assets = random.permuted(all_assets, axis=1)[:, :ASSETS_EACH].tolist()
     windows = random.integers(low, high, count).tolist()
     horizons = random.integers(*HORIZONS, count).tolist()
     return [
-        {"assets": some, "window": window, "horizon": horizon}
-        for some, window, horizon in zip(assets, windows, horizons, strict=True)
+        {"assets": job_assets, "window": window, "horizon": horizon}
+        for job_assets, window, horizon in zip(assets, windows, horizons, strict=True)
     ]
 
 
-def largest_error(known: Series, arguments: list[dict[str, Any]], results: list[list[float]]) -> float:
+def largest_error(dataset: Series, arguments: list[dict[str, Any]], results: list[list[float]]) -> float:
     """Return the largest difference between the results and numpy.polyfit, which is called once per window length."""
     by_window: defaultdict[int, list[int]] = defaultdict(list)
-    for place, job in enumerate(arguments):
-        by_window[job["window"]].append(place)
-    worst = 0.0
-    for window, places in by_window.items():
-        slope, start = np.polyfit(np.arange(window), known.values[:, -window:].T, 1)
-        assets = np.array([arguments[place]["assets"] for place in places])
-        ahead = np.array([arguments[place]["horizon"] for place in places])[:, None]
-        expected = start[assets] + slope[assets] * (window - 1 + ahead)
-        worst = max(worst, float(np.abs(expected - np.array([results[place] for place in places])).max()))
-    return worst
+    for index, job in enumerate(arguments):
+        by_window[job["window"]].append(index)
+
+    max_error = 0.0
+    for window, indexes in by_window.items():
+        slope, start = np.polyfit(np.arange(window), dataset.values[:, -window:].T, 1)
+        assets = np.array([arguments[index]["assets"] for index in indexes])
+        horizons = np.array([arguments[index]["horizon"] for index in indexes])[:, None]
+        expected = start[assets] + slope[assets] * (window - 1 + horizons)
+        max_error = max(max_error, float(np.abs(expected - np.array([results[index] for index in indexes])).max()))
+    return max_error
 
 
 def _results(
@@ -140,7 +141,7 @@ def _results(
     pool: PoolProcess,
     log: Path,
     submitted: Sequence[Job],
-    before: QueueInfo | TopicInfo,
+    initial_info: QueueInfo | TopicInfo,
     progress: Progress | None,
 ) -> dict[int, list[float] | None]:
     """Wait for all jobs, and return their results by offset, with None for a failed job.
@@ -148,39 +149,41 @@ def _results(
     The results are read only after all jobs have finished, so that reading them does not slow down the pool.
     """
     done = failed = 0
-    moved_s = time.monotonic()
+    last_change_s = time.monotonic()
     while done + failed < len(submitted):
         if pool.poll() is not None:
             raise PenstockError("the pool exited before the jobs finished; its last output follows", _tail(log))
+
         info = client.describe(QUEUE)
-        now = (info.done - before.done, info.dead - before.dead)
-        moved_s = time.monotonic() if now != (done, failed) else moved_s
-        done, failed = now
+        counts = (info.done - initial_info.done, info.dead - initial_info.dead)
+        last_change_s = time.monotonic() if counts != (done, failed) else last_change_s
+        done, failed = counts
         if progress is not None:
             progress(done, failed, len(submitted))
-        if time.monotonic() - moved_s > STUCK_S:
+        if time.monotonic() - last_change_s > STUCK_S:
             raise PenstockError(f"no job finished for {STUCK_S:g} s", _tail(log))
         time.sleep(LOOK_S)
+
     outcomes = {outcome.offset: outcome for outcome in client.drain(QUEUE, timeout=STUCK_S)}
     return {job.offset: outcomes[job.offset].value for job in submitted}
 
 
 def _last_state(pool: PoolProcess, done: int) -> PoolState:
     """Wait until the pool has counted all `done` results, and return its state."""
-    found: list[PoolState] = []
+    states: list[PoolState] = []
 
-    def written() -> bool:
+    def is_written() -> bool:
         state = pool.state()
         if state is not None and state.in_hand == 0 and state.done >= done:
-            found.append(state)
-        return bool(found)
+            states.append(state)
+        return bool(states)
 
-    wait_until(written, 10.0, "the pool to count its last job")
-    return found[0]
+    wait_until(is_written, 10.0, "the pool to count its last job")
+    return states[0]
 
 
 def _report(
-    known: Series,
+    dataset: Series,
     submitted: Sequence[Job],
     arguments: list[dict[str, Any]],
     results: dict[int, list[float] | None],
@@ -188,24 +191,30 @@ def _report(
     past_error: float,
     jobs_by_rank: list[int],
 ) -> DemoReport:
-    ended = [results[job.offset] for job in submitted]
-    good = [(job, given, result) for job, given, result in zip(submitted, arguments, ended, strict=True) if result]
+    job_results = [results[job.offset] for job in submitted]
+    succeeded = [
+        (job, job_args, result)
+        for job, job_args, result in zip(submitted, arguments, job_results, strict=True)
+        if result
+    ]
     seconds = ((state.last_result_ms or 0) - (state.first_lease_ms or 0)) / 1000
     rows = [
-        SampleRow(job.id, known.names[given["assets"][0]], given["window"], given["horizon"], result[0])
-        for job, given, result in good[:ROWS]
+        SampleRow(job.id, dataset.names[job_args["assets"][0]], job_args["window"], job_args["horizon"], result[0])
+        for job, job_args, result in succeeded[:ROWS]
     ]
     return DemoReport(
         jobs=len(submitted),
-        done=len(good),
-        failed=len(submitted) - len(good),
+        done=len(succeeded),
+        failed=len(submitted) - len(succeeded),
         seconds=seconds,
-        jobs_per_second=len(good) / seconds if seconds > 0 else 0.0,
-        max_error=largest_error(known, [each[1] for each in good], [each[2] for each in good]) if good else 0.0,
+        jobs_per_second=len(succeeded) / seconds if seconds > 0 else 0.0,
+        max_error=largest_error(dataset, [entry[1] for entry in succeeded], [entry[2] for entry in succeeded])
+        if succeeded
+        else 0.0,
         past_error=past_error,
         jobs_by_rank=jobs_by_rank,
         rows=rows,
-        series=known,
+        series=dataset,
     )
 
 
@@ -218,6 +227,7 @@ def plot(report: DemoReport, path: Path) -> None:
         from matplotlib.figure import Figure
     except ImportError as error:
         raise InvalidArgument("matplotlib is not installed", install_hint("plot")) from error
+
     rows = report.rows[:6]
     figure = Figure(figsize=(10, 1.8 * max(1, len(rows))), layout="constrained")
     for axes, row in zip(figure.subplots(max(1, len(rows)), 1, squeeze=False)[:, 0], rows, strict=False):
@@ -225,12 +235,12 @@ def plot(report: DemoReport, path: Path) -> None:
     figure.savefig(path, dpi=120)
 
 
-def _draw(axes: Any, known: Series, row: SampleRow) -> None:
-    values = known.values[known.index[row.asset]]
-    steps = np.arange(known.steps)
+def _draw(axes: Any, dataset: Series, row: SampleRow) -> None:
+    values = dataset.values[dataset.index[row.asset]]
+    steps = np.arange(dataset.steps)
     fitted = steps[-row.window :]
     slope, start = np.polyfit(fitted, values[-row.window :], 1)
-    end = known.steps - 1 + row.horizon
+    end = dataset.steps - 1 + row.horizon
     axes.plot(steps, values, color="0.6", linewidth=0.8)
     axes.plot([fitted[0], end], [start + slope * fitted[0], start + slope * end], color="tab:blue", linewidth=1.2)
     axes.plot([end], [row.forecast], "o", color="tab:red", markersize=4)

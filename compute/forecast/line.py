@@ -22,11 +22,11 @@ class Lines:
     def __init__(self, values: Floats) -> None:
         assets, steps = values.shape
         self._last = values[:, -1].copy()
-        back = values[:, ::-1] - self._last[:, None]
+        reversed_values = values[:, ::-1] - self._last[:, None]
         self._sums = np.zeros((assets, steps + 1))
         self._moments = np.zeros((assets, steps + 1))
-        np.cumsum(back, axis=1, out=self._sums[:, 1:])
-        np.cumsum(back * np.arange(steps), axis=1, out=self._moments[:, 1:])
+        np.cumsum(reversed_values, axis=1, out=self._sums[:, 1:])
+        np.cumsum(reversed_values * np.arange(steps), axis=1, out=self._moments[:, 1:])
 
     def read(self, assets: Ints, windows: Ints, horizons: Ints) -> Floats:
         """Fit a line to the last `windows` steps of each asset, and return its value `horizons` steps ahead.
@@ -37,8 +37,8 @@ class Lines:
         sums = self._sums[assets, windows]
         middle = (width - 1.0) / 2.0
         slope = (middle * sums - self._moments[assets, windows]) * 12.0 / (width * (width * width - 1.0))
-        read: Floats = self._last[assets] + sums / width + slope * (middle + horizons)
-        return read
+        forecasts: Floats = self._last[assets] + sums / width + slope * (middle + horizons)
+        return forecasts
 
 
 def past_errors(values: Floats, window: int, horizon: int) -> Floats:

@@ -30,28 +30,28 @@ class Series:
         self.names = names
         self.values = values
         self.lines = Lines(values)
-        self.index = {name: place for place, name in enumerate(names)}
+        self.index = {name: index for index, name in enumerate(names)}
 
     @property
     def steps(self) -> int:
         return int(self.values.shape[1])
 
-    def asset(self, given: int | str) -> int:
+    def asset(self, asset: int | str) -> int:
         """Return the index of an asset, given its index or name. Raises InvalidArgument if there is no such asset."""
-        if isinstance(given, str):
-            if given not in self.index:
-                raise InvalidArgument(f"no asset is called {given!r}", f"there are {_list(self.names)}")
-            return self.index[given]
-        if not isinstance(given, int) or isinstance(given, bool):
-            raise InvalidArgument(f"asset {given!r} is neither an index nor a name", "give numbers or column names")
-        if not 0 <= given < len(self.names):
-            raise InvalidArgument(f"there is no asset {given}", f"assets are 0 to {len(self.names) - 1}")
-        return given
+        if isinstance(asset, str):
+            if asset not in self.index:
+                raise InvalidArgument(f"no asset is called {asset!r}", f"there are {_list(self.names)}")
+            return self.index[asset]
+        if not isinstance(asset, int) or isinstance(asset, bool):
+            raise InvalidArgument(f"asset {asset!r} is neither an index nor a name", "give numbers or column names")
+        if not 0 <= asset < len(self.names):
+            raise InvalidArgument(f"there is no asset {asset}", f"assets are 0 to {len(self.names) - 1}")
+        return asset
 
 
 def made_up(seed: int = SEED, assets: int = ASSETS, steps: int = STEPS) -> Series:
     """Return random series with values between 0 and 1. The same seed gives the same series."""
-    return Series([f"asset{place}" for place in range(assets)], np.random.default_rng(seed).random((assets, steps)))
+    return Series([f"asset{index}" for index in range(assets)], np.random.default_rng(seed).random((assets, steps)))
 
 
 def read_csv(path: Path) -> Series:
@@ -61,16 +61,20 @@ def read_csv(path: Path) -> Series:
     the line and column, if a value is not a finite number.
     """
     try:
-        table, places = series_of(read_table(path))
+        table, indexes = series_of(read_table(path))
     except (FileNotFoundError, IsADirectoryError) as error:
         raise NotFound(f"there is no file {path}", "give a CSV file with one column for each asset") from error
-    numbers = ((line.number, place, line.cells[place]) for place in places for line in table.lines)
-    mark = table.decimal_mark(numbers, "save the numbers without thousands separators, and with a decimal point")
-    names = [table.header.cells[place] for place in places]
+
+    numbers = ((line.number, index, line.cells[index]) for index in indexes for line in table.lines)
+    decimal_mark = table.decimal_mark(
+        numbers, "save the numbers without thousands separators, and with a decimal point"
+    )
+    names = [table.header.cells[index] for index in indexes]
     values = [
-        [_number(path, line, name, cells[place], mark) for name, place in zip(names, places, strict=True)]
+        [_number(path, line, name, cells[index], decimal_mark) for name, index in zip(names, indexes, strict=True)]
         for line, cells in table.lines
     ]
+
     if len(values) < STEPS_MIN:
         raise InvalidArgument(
             f"{path}, line {len(values) + 2}: the file ends after {len(values)} lines of values",
@@ -99,12 +103,12 @@ def _read_once(path: Path) -> Series:
     return read_csv(path)
 
 
-def _number(path: Path, line: int, name: str, text: str, mark: str) -> float:
-    value = number(text, mark)
+def _number(path: Path, line: int, name: str, text: str, decimal_mark: str) -> float:
+    value = number(text, decimal_mark)
     if not math.isfinite(value):
-        what = "is empty" if not text else f"is {text!r}"
+        problem = "is empty" if not text else f"is {text!r}"
         raise InvalidArgument(
-            f"{path}, line {line}, column {name!r}: the value {what}", "each value must be a finite number"
+            f"{path}, line {line}, column {name!r}: the value {problem}", "each value must be a finite number"
         )
     return value
 

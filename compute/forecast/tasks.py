@@ -32,14 +32,14 @@ computed = 0  # The number of jobs that this process has computed as an MPI rank
 
 def validate(assets: list[int | str], window: int = WINDOW, horizon: int = HORIZON) -> None:
     """Raise InvalidArgument if these forecast arguments are invalid for the loaded series."""
-    known = series()
+    dataset = series()
     if not assets:
         raise InvalidArgument("forecast: assets is empty", "give at least one index or column name")
-    if not all(isinstance(each, int) and 0 <= each < len(known.names) for each in assets):
-        for each in assets:
-            known.asset(each)
-    if not 2 <= window <= known.steps:
-        raise InvalidArgument(f"forecast: window is {window}", f"give 2 to {known.steps} steps")
+    if not all(isinstance(asset, int) and 0 <= asset < len(dataset.names) for asset in assets):
+        for asset in assets:
+            dataset.asset(asset)
+    if not 2 <= window <= dataset.steps:
+        raise InvalidArgument(f"forecast: window is {window}", f"give 2 to {dataset.steps} steps")
     if not 1 <= horizon <= HORIZON_MAX:
         raise InvalidArgument(f"forecast: horizon is {horizon}", f"give 1 to {HORIZON_MAX} steps")
 
@@ -58,10 +58,11 @@ def forecast(comm: Any = None, jobs: list[Arguments] | None = None) -> list[Any]
         comm, jobs = None, comm
     if comm is not None:
         computed += len(jobs)
-    known = series()
-    faults = [_fault(job) for job in jobs] if _doubtful(jobs, known) else [None] * len(jobs)
-    good = [job for job, fault in zip(jobs, faults, strict=True) if fault is None]
-    values = iter(forecast_all(good, known))
+
+    dataset = series()
+    faults = [_fault(job) for job in jobs] if _doubtful(jobs, dataset) else [None] * len(jobs)
+    valid_jobs = [job for job, fault in zip(jobs, faults, strict=True) if fault is None]
+    values = iter(forecast_all(valid_jobs, dataset))
     return [next(values) if fault is None else fault for fault in faults]
 
 
@@ -71,43 +72,45 @@ forecast._is_mpi_optional = True
 @task(queue="forecast", name="backtest", ranks="all")
 def backtest(comm: Any, window: int = WINDOW, horizon: int = HORIZON) -> float:
     """Return the mean absolute error of all past forecasts with this window and horizon, over all assets."""
-    known = series()
+    dataset = series()
     validate([0], window, horizon)
-    if window + horizon > known.steps:
-        raise InvalidArgument(f"backtest: window + horizon is {window + horizon}", f"give at most {known.steps} steps")
-    errors = past_errors(known.values[comm.Get_rank() :: comm.Get_size()], window, horizon)
+    if window + horizon > dataset.steps:
+        raise InvalidArgument(
+            f"backtest: window + horizon is {window + horizon}", f"give at most {dataset.steps} steps"
+        )
+    errors = past_errors(dataset.values[comm.Get_rank() :: comm.Get_size()], window, horizon)
     return float(comm.allreduce(errors.sum()) / comm.allreduce(errors.size))
 
 
-def forecast_all(jobs: list[Arguments], known: Series) -> list[list[float]]:
+def forecast_all(jobs: list[Arguments], dataset: Series) -> list[list[float]]:
     """Compute the forecasts for jobs whose arguments have been validated."""
     if not jobs:
         return []
     sizes = [len(job["assets"]) for job in jobs]
     windows = np.repeat(np.array([job.get("window", WINDOW) for job in jobs], dtype=np.int64), sizes)
     horizons = np.repeat(np.array([job.get("horizon", HORIZON) for job in jobs], dtype=np.int64), sizes)
-    values = known.lines.read(_assets(jobs, known), windows, horizons)
+    values = dataset.lines.read(_assets(jobs, dataset), windows, horizons)
     return _cut(values, sizes)
 
 
-def _doubtful(jobs: list[Arguments], known: Series) -> bool:
+def _doubtful(jobs: list[Arguments], dataset: Series) -> bool:
     """Return whether the jobs must be validated individually, because a fast check of the whole batch failed."""
     try:
         assets = list(chain.from_iterable(job["assets"] for job in jobs))
         windows = [job.get("window", WINDOW) for job in jobs]
         horizons = [job.get("horizon", HORIZON) for job in jobs]
-        plain = (
+        is_valid = (
             set(map(type, assets)) == set(map(type, windows)) == set(map(type, horizons)) == {int}
             and min(assets) >= 0
-            and max(assets) < len(known.names)
+            and max(assets) < len(dataset.names)
             and min(windows) >= 2
-            and max(windows) <= known.steps
+            and max(windows) <= dataset.steps
             and min(horizons) >= 1
             and max(horizons) <= HORIZON_MAX
         )
     except (KeyError, TypeError):
         return True
-    return not plain or not all(job["assets"] and job.keys() <= KNOWN for job in jobs)
+    return not is_valid or not all(job["assets"] and job.keys() <= KNOWN for job in jobs)
 
 
 def _fault(job: Arguments) -> InvalidArgument | None:
@@ -118,21 +121,21 @@ def _fault(job: Arguments) -> InvalidArgument | None:
     return None
 
 
-def _assets(jobs: list[Arguments], known: Series) -> Ints:
-    flat = list(chain.from_iterable(job["assets"] for job in jobs))
-    if set(map(type, flat)) != {int}:
-        flat = [known.asset(each) for each in flat]
-    return np.array(flat, dtype=np.int64)
+def _assets(jobs: list[Arguments], dataset: Series) -> Ints:
+    assets = list(chain.from_iterable(job["assets"] for job in jobs))
+    if set(map(type, assets)) != {int}:
+        assets = [dataset.asset(asset) for asset in assets]
+    return np.array(assets, dtype=np.int64)
 
 
 def _cut(values: Floats, sizes: list[int]) -> list[list[float]]:
     flat = values.tolist()
-    found = []
+    parts = []
     first = 0
     for size in sizes:
-        found.append(flat[first : first + size])
+        parts.append(flat[first : first + size])
         first += size
-    return found
+    return parts
 
 
 series()  # Load the series on import, so that an unreadable file stops the pool instead of failing every job.

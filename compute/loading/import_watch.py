@@ -29,31 +29,31 @@ _FUTURES = ("asyncio", "concurrent")
 @contextmanager
 def watched_import(module_name: str) -> Iterator[None]:
     """Log a warning if this thread blocks on a Penstock client inside the `with` block."""
-    ended = threading.Event()
+    finished = threading.Event()
     caller = sys._getframe(2).f_code  # skip the frame of `contextmanager`
-    arguments = (module_name, threading.get_ident(), caller, ended)
+    arguments = (module_name, threading.get_ident(), caller, finished)
     threading.Thread(target=_watch, args=arguments, name="penstock import", daemon=True).start()
     try:
         yield
     finally:
-        ended.set()
+        finished.set()
 
 
-def _watch(module_name: str, thread: int, caller: CodeType, ended: threading.Event) -> None:
-    before = None
-    while not ended.wait(LOOK_S):
+def _watch(module_name: str, thread: int, caller: CodeType, finished: threading.Event) -> None:
+    previous = None
+    while not finished.wait(LOOK_S):
         frame = sys._current_frames().get(thread)
-        place = None if frame is None else _waits_at(frame, caller)
-        if place is not None and place == before:
+        location = None if frame is None else _waits_at(frame, caller)
+        if location is not None and location == previous:
             log.warning(
                 "%s, line %d waits for Penstock while the tasks of %r are imported, and this pool starts only after "
                 "that: put this line under %s",
-                *place,
+                *location,
                 module_name,
                 MAIN,
             )
             return
-        before = place
+        previous = location
 
 
 def _waits_at(frame: FrameType | None, caller: CodeType) -> tuple[str, int] | None:

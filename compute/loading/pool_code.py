@@ -35,24 +35,25 @@ class PoolCode(NamedTuple):
 
         The package that contains a tasks module is read even if it is installed like a library.
         """
-        found = Sources()
-        for each in module_names(tasks):
-            package = each.partition(".")[0]
-            imported = imported_with.get(each, frozenset())
+        sources = Sources()
+        for module_name in module_names(tasks):
+            package = module_name.partition(".")[0]
+            imported = imported_with.get(module_name, frozenset())
             loaded = {
                 name: source
                 for name, module in modules.loaded_modules(package).items()
                 if name in imported and (source := modules.read_source(name, str(module.__file__)))
             }
-            found |= modules.reachable(loaded, [each, *allow], found, package)
-        roots = {root_of(name, source.path) for name, source in found.items()} & {*modules.own_path()}
-        beside = Sources()
+            sources |= modules.reachable(loaded, [module_name, *allow], sources, package)
+
+        roots = {root_of(name, source.path) for name, source in sources.items()} & {*modules.own_path()}
+        siblings = Sources()
         free_bytes = BESIDE_BYTES
-        for name, path in (each for root in sorted(roots) for each in modules.files_below(root, is_recursive=False)):
-            if name not in found and free_bytes > 0 and (source := modules.read_source(name, path)):
-                beside[name] = source
+        for name, path in (entry for root in sorted(roots) for entry in modules.files_below(root, is_recursive=False)):
+            if name not in sources and free_bytes > 0 and (source := modules.read_source(name, path)):
+                siblings[name] = source
                 free_bytes -= len(source.text)
-        return cls(found, beside)
+        return cls(sources, siblings)
 
     @classmethod
     def inherited(cls) -> PoolCode | None:
@@ -67,10 +68,10 @@ class PoolCode(NamedTuple):
     def version(self) -> str:
         return modules.version_of({name: source.text for name, source in self.modules.items()})
 
-    def install(self, imported_beside: Callable[[str], None] = lambda name: None) -> FrozenModules:
-        """Make this process import these sources. `imported_beside` is called for each import from `beside`."""
+    def install(self, on_sibling_import: Callable[[str], None] = lambda name: None) -> FrozenModules:
+        """Make this process import these sources. `on_sibling_import` is called for each import from `beside`."""
         finder = FrozenModules(
-            self.beside | self.modules, True, lambda name: imported_beside(name) if name in self.beside else None
+            self.beside | self.modules, True, lambda name: on_sibling_import(name) if name in self.beside else None
         )
         sys.meta_path.insert(0, finder)
         modules.frozen.update(self.modules)
@@ -82,5 +83,5 @@ class PoolCode(NamedTuple):
 
     @classmethod
     def unpack(cls, data: bytes) -> PoolCode:
-        both = msgpack.unpackb(data, unicode_errors="surrogateescape")
-        return cls(*({name: Source(*source) for name, source in some.items()} for some in both))
+        fields = msgpack.unpackb(data, unicode_errors="surrogateescape")
+        return cls(*({name: Source(*source) for name, source in sources.items()} for sources in fields))

@@ -48,15 +48,19 @@ def _work(stream: socket.socket, arguments: list[str]) -> None:
 
     libc = ctypes.CDLL(None)
     libc.setvbuf(ctypes.c_void_p.in_dll(libc, "stdout"), None, _UNBUFFERED, ctypes.c_size_t(0))
+
     for descriptor, name in enumerate(("stdin", "stdout", "stderr")):
-        old = getattr(sys, name)  # It still believes that it has the earlier kind of file.
+        old_stream = getattr(sys, name)  # It still believes that it has the earlier kind of file.
         raw = io.FileIO(descriptor, mode := "w" if descriptor else "r", closefd=False)
         raw.name = f"<{name}>"
-        new = io.TextIOWrapper(
-            raw if descriptor else io.BufferedReader(raw), old.encoding, old.errors, "\n", False, True
+        new_stream = io.TextIOWrapper(
+            raw if descriptor else io.BufferedReader(raw), old_stream.encoding, old_stream.errors, "\n", False, True
         )
-        vars(new).update(mode=mode, _replaced=old)  # The old stream could close the descriptor when it is dropped.
-        vars(sys).update({name: new, f"__{name}__": new})
+        vars(new_stream).update(
+            mode=mode, _replaced=old_stream
+        )  # The old stream could close the descriptor when it is dropped.
+        vars(sys).update({name: new_stream, f"__{name}__": new_stream})
+
     tempfile.tempdir = None  # The pool may have chosen its own directory.
     assert worker_process.__spec__ is not None
     sys.modules["__main__"] = main = module_from_spec(worker_process.__spec__)

@@ -60,6 +60,7 @@ class HostOutage:
         now_s = time.monotonic()
         if not self.is_suspected or now_s < self._next_s:
             return
+
         while self._due and len(self._running) < PROBES_MAX:
             host = self._due.pop()
             self._running[host] = self._probe(host), now_s + self._probe_s
@@ -70,20 +71,22 @@ class HostOutage:
         if not self.is_suspected:
             self._conclude(sorted(self._failed), now_s)
 
-    def _conclude(self, failed: list[str], now_s: float) -> None:
+    def _conclude(self, failed_hosts: list[str], now_s: float) -> None:
         if not self.missing and {"localhost", socket.gethostname().partition(".")[0]} & {
-            it.partition(".")[0] for it in failed
+            host.partition(".")[0] for host in failed_hosts
         }:
-            failed = []  # The launcher does not even work on this host, so the network is not the cause.
-        if failed and not self.missing:
+            failed_hosts = []  # The launcher does not even work on this host, so the network is not the cause.
+
+        if failed_hosts and not self.missing:
             log.warning(
                 "the MPI launcher cannot reach %s: the pool gives its jobs back, and waits for up to %g s",
-                ", ".join(failed), OUTAGE_S,
+                ", ".join(failed_hosts), OUTAGE_S,
             )  # fmt: skip
-        elif self.missing and not failed:
+        elif self.missing and not failed_hosts:
             log.info("%s can be reached again", self.missing)
-        self.missing, self._since_s = ", ".join(failed), min(self._since_s, now_s) if failed else math.inf
-        self._due = failed
+
+        self.missing, self._since_s = ", ".join(failed_hosts), min(self._since_s, now_s) if failed_hosts else math.inf
+        self._due = failed_hosts
         self._failed = []
         self._next_s = now_s + PAUSE_S
 

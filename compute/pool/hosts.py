@@ -27,7 +27,7 @@ OPEN_MPI_TESTED = 4
 
 def names_of(hosts: str) -> list[str]:
     """Return the host names in a string such as "n1,n2:4"."""
-    return [] if hosts == ALLOCATED else [each.partition(":")[0].strip() for each in hosts.split(",")]
+    return [] if hosts == ALLOCATED else [entry.partition(":")[0].strip() for entry in hosts.split(",")]
 
 
 def count_of(hosts: str, environment: Mapping[str, str]) -> int:
@@ -39,44 +39,53 @@ def count_of(hosts: str, environment: Mapping[str, str]) -> int:
     return max(1, len({*names_of(hosts)}))
 
 
-def placement(hosts: str, folder: Path) -> dict[str, str]:
+def placement(hosts: str, directory: Path) -> dict[str, str]:
     """Write host files to a directory, and return the environment variables that make MPICH or Open MPI use them."""
     if hosts == ALLOCATED:
         return {}
-    file = folder / "hosts"
-    file.write_text("".join(f"{each.strip()}\n" for each in hosts.split(",")))
-    slots = folder / "hosts-of-open-mpi"
-    places = [each.strip().partition(":") for each in hosts.split(",")]
-    slots.write_text("".join(f"{name} slots={count or 1}\n" for name, _, count in places))
-    mpich = {"HYDRA_RMK": "user", "HYDRA_HOST_FILE": str(file)}
+    mpich_file = directory / "hosts"
+    mpich_file.write_text("".join(f"{entry.strip()}\n" for entry in hosts.split(",")))
+    open_mpi_file = directory / "hosts-of-open-mpi"
+    entries = [entry.strip().partition(":") for entry in hosts.split(",")]
+    open_mpi_file.write_text("".join(f"{name} slots={count or 1}\n" for name, _, count in entries))
+
+    mpich = {"HYDRA_RMK": "user", "HYDRA_HOST_FILE": str(mpich_file)}
     over_ssh = {} if os.environ.get("HYDRA_LAUNCHER") == "slurm" else {"OMPI_MCA_ras": "^slurm", "OMPI_MCA_plm": "rsh"}
-    return mpich | over_ssh | {"OMPI_MCA_orte_default_hostfile": str(slots)}
+    return mpich | over_ssh | {"OMPI_MCA_orte_default_hostfile": str(open_mpi_file)}
 
 
-def placement_on(names: Sequence[str], folder: Path, command: Sequence[str]) -> dict[str, str]:
+def placement_on(names: Sequence[str], directory: Path, command: Sequence[str]) -> dict[str, str]:
     """Write host files, and return the variables that put one rank on each of these hosts. Equal names are adjacent."""
-    counts = folder / "ranks-by-host"
-    lines = folder / "host-of-each-rank"
-    counts.write_text("".join(f"{name}:{count}\n" for name, count in Counter(names).items()))
-    lines.write_text("".join(f"{name}\n" for name in names))
-    if any(Path(word).name == "srun" for word in command):  # These variables would disturb an srun that mpiexec calls.
-        return {"SLURM_HOSTFILE": str(lines), "SLURM_DISTRIBUTION": "arbitrary"}
-    return {"HYDRA_HOST_FILE": str(counts), "OMPI_MCA_orte_default_hostfile": str(lines), "OMPI_MCA_rmaps": "seq"}
+    counts_file = directory / "ranks-by-host"
+    hosts_file = directory / "host-of-each-rank"
+    counts_file.write_text("".join(f"{name}:{count}\n" for name, count in Counter(names).items()))
+    hosts_file.write_text("".join(f"{name}\n" for name in names))
+    if any(
+        Path(argument).name == "srun" for argument in command
+    ):  # These variables would disturb an srun that mpiexec calls.
+        return {"SLURM_HOSTFILE": str(hosts_file), "SLURM_DISTRIBUTION": "arbitrary"}
+    return {
+        "HYDRA_HOST_FILE": str(counts_file),
+        "OMPI_MCA_orte_default_hostfile": str(hosts_file),
+        "OMPI_MCA_rmaps": "seq",
+    }
 
 
-def launcher_names(hosts: str, places: Sequence[Place], environment: Mapping[str, str]) -> dict[str, str]:
+def launcher_names(hosts: str, locations: Sequence[Place], environment: Mapping[str, str]) -> dict[str, str]:
     """Map the names that the pool's hosts call themselves to the names by which the launcher knows them.
 
     Names that are not alike, such as addresses and aliases, are paired in their order.
     """
-    known = names_of(hosts)
-    if not known:
+    host_names = names_of(hosts)
+    if not host_names:
         nodes = environment.get("PBS_NODEFILE")
-        known = Path(nodes).read_text().split() if nodes else [each.node for each in places if each.node]
-    by_short_name = {name.partition(".")[0]: name for name in known}
-    alike = {each.host: by_short_name.get(each.host.partition(".")[0]) for each in places}
-    others = (name for name in dict.fromkeys(known) if name not in alike.values())
-    return {host: name or next(others, host) for host, name in alike.items()}
+        host_names = (
+            Path(nodes).read_text().split() if nodes else [location.node for location in locations if location.node]
+        )
+    by_short_name = {name.partition(".")[0]: name for name in host_names}
+    matches = {location.host: by_short_name.get(location.host.partition(".")[0]) for location in locations}
+    unmatched = (name for name in dict.fromkeys(host_names) if name not in matches.values())
+    return {host: name or next(unmatched, host) for host, name in matches.items()}
 
 
 def check_hosts(hosts: str, launcher: str, environment: Mapping[str, str]) -> None:
@@ -87,10 +96,10 @@ def check_hosts(hosts: str, launcher: str, environment: Mapping[str, str]) -> No
             "start a single pool in the batch script, without srun",
         )
     version = subprocess.run([launcher, "--version"], stdin=subprocess.DEVNULL, capture_output=True, check=False)
-    found = OPEN_MPI.search(version.stdout)
-    if found and int(found[1]) != OPEN_MPI_TESTED:
+    match = OPEN_MPI.search(version.stdout)
+    if match and int(match[1]) != OPEN_MPI_TESTED:
         raise InvalidArgument(
-            f"{launcher} is that of Open MPI {int(found[1])}, with which all ranks of a pool have to run on one host",
+            f"{launcher} is that of Open MPI {int(match[1])}, with which all ranks of a pool have to run on one host",
             f"use Open MPI {OPEN_MPI_TESTED}, or install MPICH: {install_hint('mpi')}",
         )
 
@@ -101,14 +110,16 @@ def own_address(hosts: str, endpoints: Sequence[str]) -> str:
     This is the local address from which this host reaches the other hosts or, failing that, the broker.
     """
     names = names_of(hosts)
-    daemons = [each.removeprefix("tcp://").rpartition(":")[0] for each in endpoints if each.startswith("tcp://")]
-    found = {name: _address_towards(name) for name in (*names, *daemons, socket.gethostname())}
-    for address in found.values():
+    broker_hosts = [
+        endpoint.removeprefix("tcp://").rpartition(":")[0] for endpoint in endpoints if endpoint.startswith("tcp://")
+    ]
+    address_by_host = {name: _address_towards(name) for name in (*names, *broker_hosts, socket.gethostname())}
+    for address in address_by_host.values():
         if address and not ip_address(address).is_loopback:
             return address
     # Every host name refers to this machine, so the loopback address works.
-    if names and all(found[name] for name in names):
-        return found[names[0]]
+    if names and all(address_by_host[name] for name in names):
+        return address_by_host[names[0]]
     raise InvalidArgument(
         "the other hosts of the pool cannot reach this host: it has only a loopback address",
         "give its address, or the name of its network interface, as --address",

@@ -62,12 +62,12 @@ def unstorable(error: PenstockError) -> dict[str, str]:
 
 def _described(queue: str, settlement: Settlement) -> str:
     """Name the job with the largest result in a settlement, and the size of that result."""
-    offsets = [at for first, count in settlement.ranges for at in range(first, first + count)]
-    more = f" and {len(offsets) - 1} more" if len(offsets) > 1 else ""
+    offsets = [job_offset for first, count in settlement.ranges for job_offset in range(first, first + count)]
+    suffix = f" and {len(offsets) - 1} more" if len(offsets) > 1 else ""
     if not settlement.bodies:
-        return f"the outcome of job {queue}/{offsets[0]}{more}"
+        return f"the outcome of job {queue}/{offsets[0]}{suffix}"
     size, offset = max(zip(map(len, settlement.bodies), offsets, strict=False))
-    return f"the result of job {queue}/{offset} ({size_text(size)}){more}"
+    return f"the result of job {queue}/{offset} ({size_text(size)}){suffix}"
 
 
 class KeepingSender(AckSender):
@@ -112,7 +112,7 @@ class KeepingSender(AckSender):
 
     def abandon(self) -> int:
         """Stop waiting for the broker, and return the number of results that it has not confirmed."""
-        count = sum(each.count for each in self.unconfirmed if each.op == "complete")
+        count = sum(settlement.count for settlement in self.unconfirmed if settlement.op == "complete")
         at_exit.unfinished.discard(self)
         self._is_abandoned = True
         self._held.clear()
@@ -123,9 +123,9 @@ class KeepingSender(AckSender):
         self, op: str, delivery: Delivery, first: int, end: int, args: Mapping[str, Any], bodies: Sequence[bytes] | None
     ) -> list[Settlement]:
         settlements = super()._gather(op, delivery, first, end, args, bodies)
-        for each in settlements:
-            if each not in self.unconfirmed:
-                self.unconfirmed[each] = delivery
+        for settlement in settlements:
+            if settlement not in self.unconfirmed:
+                self.unconfirmed[settlement] = delivery
                 self._counts[delivery] += 1
         return settlements
 
@@ -218,29 +218,33 @@ class KeepingSender(AckSender):
         if isinstance(request.error, SessionExpired):
             self._ask_back(delivery)
             return
-        held = {at for first, count in request.body.get("ranges", ()) for at in range(first, first + count)}
+
+        reclaimed = {
+            offset for first, count in request.body.get("ranges", ()) for offset in range(first, first + count)
+        }
         for lease, first, count in request.body.get("cancelled", ()):
             if lease == delivery.lease:
                 delivery.consumer.cancel(delivery, first, count)
-        if not held and not delivery.lost_why:
+        if not reclaimed and not delivery.lost_why:
             self._on_lost(delivery.lease)
         # The broker has taken the other jobs away, so a new delivery of them is no longer a duplicate.
-        if held and delivery.left:
+        if reclaimed and delivery.left:
             for index in range(len(delivery.settled)):
-                if delivery.offset_of(index) not in held and delivery.settle(index, index + 1):
+                if delivery.offset_of(index) not in reclaimed and delivery.settle(index, index + 1):
                     log.warning("job %s/%d is lost: %s", delivery.queue, delivery.offset_of(index), TAKEN_AWAY)
         if not delivery.left and not delivery.lost_why:
             delivery.consumer.drop(delivery)
-        waiting = self._reclaiming.pop(delivery, [])
-        while waiting:
-            settlement = waiting.pop()
-            offsets = [at for first, count in settlement.ranges for at in range(first, first + count)]
-            if held.issuperset(offsets):
+
+        settlements = self._reclaiming.pop(delivery, [])
+        while settlements:
+            settlement = settlements.pop()
+            offsets = [offset for first, count in settlement.ranges for offset in range(first, first + count)]
+            if reclaimed.issuperset(offsets):
                 self._send(settlement)
-            elif held.isdisjoint(offsets):
+            elif reclaimed.isdisjoint(offsets):
                 self._end(settlement, request.error or LeaseLost(TAKEN_AWAY))
             else:
-                waiting += self._halves(settlement)
+                settlements += self._halves(settlement)
 
     def _split(self, settlement: Settlement) -> None:
         for half in self._halves(settlement):
@@ -285,11 +289,11 @@ class KeepingPrefetcher(Prefetcher):
     _ack_sender: KeepingSender
     awaits_arrivals = True
 
-    def lose(self, delivery: Delivery, why: str) -> None:
+    def lose(self, delivery: Delivery, reason: str) -> None:
         if self._ack_sender.can_reclaim:
             self._ack_sender.reclaim(delivery)
         else:
-            super().lose(delivery, why)
+            super().lose(delivery, reason)
 
     def drop(self, delivery: Delivery) -> None:
         if not self._ack_sender.needs(delivery):
@@ -303,36 +307,45 @@ class KeepingPrefetcher(Prefetcher):
         if not isinstance(request.error, (Closed, Timeout)):  # The pool reports an outage and its own exit once.
             super()._renewed(request)
 
-    def _pulled(self, request: Request, credit: int, asked_ms: int) -> None:
+    def _pulled(self, request: Request, credit: int, requested_ms: int) -> None:
         if (lease := request.body.get("lease")) is not None:
             self.give_up(lease)  # Only a broker with other data, such as a restored one, grants the same id again.
-            if earlier := self._earlier_deliveries(request.body):
-                for delivery in earlier:
+            if earlier_deliveries := self._earlier_deliveries(request.body):
+                for delivery in earlier_deliveries:
                     self._ack_sender.reclaim(delivery)
                 self._connection.ask(KeptRequest("release", {"lease": lease}))  # This returns any other jobs in it.
                 request.body = {"lease": None}
-        super()._pulled(request, credit, asked_ms)
+        super()._pulled(request, credit, requested_ms)
 
     def _earlier_deliveries(self, body: Mapping[str, Any]) -> list[Delivery]:
         """Return the deliveries with jobs that have come again although the pool is running or holding them."""
-        again = {
-            at for first, count, attempt, *_ in body["ranges"] if attempt > 1 for at in range(first, first + count)
+        redelivered = {
+            offset
+            for first, count, attempt, *_ in body["ranges"]
+            if attempt > 1
+            for offset in range(first, first + count)
         }
-        if not again or not self._ack_sender.can_reclaim:
+        if not redelivered or not self._ack_sender.can_reclaim:
             return []
-        found = [
+        deliveries = [
             delivery
             for settlement, delivery in self._ack_sender.unconfirmed.items()
             if settlement.op in ("complete", "reject")
-            and any(not again.isdisjoint(range(first, first + count)) for first, count in settlement.ranges)
+            and any(not redelivered.isdisjoint(range(first, first + count)) for first, count in settlement.ranges)
         ]
+
         for delivery in self.open.values():
             for start, (first, count, *_) in zip(delivery.starts, delivery.ranges, strict=True):
                 if any(
-                    not delivery.settled[start + at - first] for at in again.intersection(range(first, first + count))
+                    not delivery.settled[start + offset - first]
+                    for offset in redelivered.intersection(range(first, first + count))
                 ):
-                    found.append(delivery)
-        return [each for each in found if each.queue == body.get("queue", each.queue) and not each.lost_why]
+                    deliveries.append(delivery)
+        return [
+            candidate
+            for candidate in deliveries
+            if candidate.queue == body.get("queue", candidate.queue) and not candidate.lost_why
+        ]
 
 
 class PoolConsumer(Consumer):
@@ -353,7 +366,7 @@ class PoolConsumer(Consumer):
     def has_undelivered(self) -> bool:
         """Whether the broker has yet to confirm the outcome of a job."""
         with self._lock:
-            return any(each.op != "release" for each in self._ack_sender.unconfirmed)
+            return any(settlement.op != "release" for settlement in self._ack_sender.unconfirmed)
 
     def interrupt(self) -> None:
         """End the current `receive` call, or else the next one, as if its time were over."""
@@ -361,10 +374,10 @@ class PoolConsumer(Consumer):
             self._prefetcher.is_cut = True
             self._connection.notify()
 
-    def gather(self, gathers: bool) -> None:
+    def gather(self, may_wait: bool) -> None:
         """Let settlements wait for the next pull, or send them as usual again."""
         with self._lock:
-            self._ack_sender.gathers = gathers
+            self._ack_sender.gathers = may_wait
             self._ack_sender.push_if_due()
 
     def refuse(self, message: Message, op: str, args: Mapping[str, Any]) -> Settlement:
@@ -393,7 +406,7 @@ class PoolConsumer(Consumer):
             refusals = self._ack_sender.refusals
             if any(isinstance(error, StorageFull) for error in refusals.values()):
                 return {*queues}
-            return {self._ack_sender.unconfirmed[each].queue for each in refusals}
+            return {self._ack_sender.unconfirmed[settlement].queue for settlement in refusals}
 
     def wait(self, timeout_s: float) -> None:
         """Wait until the broker has confirmed all settlements, or the timeout has passed."""

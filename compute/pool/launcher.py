@@ -74,17 +74,19 @@ def command_of(template: str | None, ranks: int) -> list[str]:
     template = template or DEFAULT
     if "penstock.compute.rank" not in template:
         template = f"{template} {_RANK}"
-    known = {"ranks": str(ranks), "python": sys.executable}
+
+    placeholders = {"ranks": str(ranks), "python": sys.executable}
     if "{bin}" in template:
-        known["bin"] = str(Path(_program("mpiexec")).parent)
+        placeholders["bin"] = str(Path(_program("mpiexec")).parent)
     try:
-        words = [word.format_map(known) for word in shlex.split(template)]
+        argv = [argument.format_map(placeholders) for argument in shlex.split(template)]
     except (KeyError, ValueError, IndexError) as error:
         raise InvalidArgument(
             f"launcher {template!r} cannot be filled in: {error!r}", "the placeholders are {bin}, {ranks} and {python}"
         ) from error
-    rest = ([word, *_OPTIONS] if word == sys.executable else [word] for word in words[1:])
-    return [_program(words[0]), *itertools.chain.from_iterable(rest)]
+
+    arguments = ([argument, *_OPTIONS] if argument == sys.executable else [argument] for argument in argv[1:])
+    return [_program(argv[0]), *itertools.chain.from_iterable(arguments)]
 
 
 def pass_on_options() -> None:
@@ -100,11 +102,11 @@ def has_mpi(template: str | None) -> bool:
         return False
 
 
-def refused(command: Sequence[str], why: str) -> NoMpi:
+def refused(command: Sequence[str], reason: str) -> NoMpi:
     """Return the error for a launcher that fails to start any ranks."""
-    launcher = shlex.join(itertools.takewhile(lambda word: word != sys.executable, command))
+    launcher = shlex.join(itertools.takewhile(lambda argument: argument != sys.executable, command))
     hint = f"`{launcher} true` shows its full output; --launcher sets another command"
-    return NoMpi(f"{command[0]} cannot start MPI: {why.rstrip('.')}", hint)
+    return NoMpi(f"{command[0]} cannot start MPI: {reason.rstrip('.')}", hint)
 
 
 def no_common_world(command: Sequence[str], ranks: int, library: str) -> NoMpi:
@@ -131,19 +133,27 @@ def start_worker(env: dict[str, str], output: tuple[int, int], is_for_bundle: bo
     arguments = ["bundle"] * is_for_bundle
     if (forked := start_forked(TITLE, arguments, env, output)) is not None:
         return StartedWorker(forked, forked.stream)
-    ours, theirs = socket.socketpair()
-    with theirs:
-        command = [sys.executable, *_OPTIONS, "-m", WORKER_PROGRAM, str(theirs.fileno()), str(os.getpid()), *arguments]
+    pool_socket, child_socket = socket.socketpair()
+    with child_socket:
+        command = [
+            sys.executable,
+            *_OPTIONS,
+            "-m",
+            WORKER_PROGRAM,
+            str(child_socket.fileno()),
+            str(os.getpid()),
+            *arguments,
+        ]
         process = subprocess.Popen(
             command,
             env=env,
-            pass_fds=[theirs.fileno()],
+            pass_fds=[child_socket.fileno()],
             stdin=subprocess.DEVNULL,
             stdout=output[0],
             stderr=output[1],
             start_new_session=True,
         )
-    return StartedWorker(process, ours)
+    return StartedWorker(process, pool_socket)
 
 
 def start_mpi(
@@ -156,6 +166,7 @@ def start_mpi(
     env = {**UNBOUND, **env}
     setpriv = shutil.which("setpriv")
     before_exec = None
+
     if remote:
         env.setdefault("OMPI_MCA_mca_base_env_list", ";".join(name for name in env if not OF_A_HOST.match(name)))
     if remote or not system.HAS_PRCTL:
@@ -165,6 +176,7 @@ def start_mpi(
         command = [setpriv, "--pdeathsig", "KILL", *command]
     else:
         before_exec = system.before_exec()
+
     return subprocess.Popen(
         command,
         env=env,
@@ -182,21 +194,21 @@ def environment(extra: Mapping[str, str], ranks: int | None) -> dict[str, str]:
     Unless it already sets thread counts, the cores are divided among `ranks` ranks. If `ranks` is None, the ranks
     divide the cores themselves on each host.
     """
-    own = {**without_threads_of_pbs(os.environ, ranks or cores_of()), **extra}
-    defaults = {} if ranks is None else share_cores(own, ranks)
+    variables = {**without_threads_of_pbs(os.environ, ranks or cores_of()), **extra}
+    defaults = {} if ranks is None else share_cores(variables, ranks)
     # By default, OpenTelemetry buffers spans for 5 s, and a crash would lose the buffered spans.
     defaults["OTEL_BSP_SCHEDULE_DELAY"] = "200"
     # Without PYTHONSAFEPATH, a file in the current directory, such as random.py, could shadow a standard module.
-    return {**defaults, "PYTHONUNBUFFERED": "1", "PYTHONSAFEPATH": OWN_SAFE_PATH, **own}
+    return {**defaults, "PYTHONUNBUFFERED": "1", "PYTHONSAFEPATH": OWN_SAFE_PATH, **variables}
 
 
 def _program(name: str) -> str:
     if os.sep in name:
-        found = shutil.which(name)
+        path = shutil.which(name)
     else:
-        beside = str(Path(sys.executable).parent)
-        found = shutil.which(name, path=beside) or shutil.which(name)
-    if found is None:
+        python_directory = str(Path(sys.executable).parent)
+        path = shutil.which(name, path=python_directory) or shutil.which(name)
+    if path is None:
         hint = f"{_how_to_install()}, or set [compute] launcher"
         raise NoMpi(f"there is no program {name!r} to start MPI with", hint)
-    return found
+    return path

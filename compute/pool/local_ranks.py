@@ -67,7 +67,7 @@ class LocalRanks:
 
     @property
     def processes(self) -> dict[int, int]:
-        return {each.pid: each.ticks for _, each in sorted(self._ranks.items())}
+        return {process.pid: process.ticks for _, process in sorted(self._ranks.items())}
 
     def send(self, frame: Frame) -> None:
         rank = self._ranks[frame.rank]
@@ -81,40 +81,42 @@ class LocalRanks:
         return self._lost is None or time.monotonic() - self._lost[1] <= REPORT_S
 
     def stop(self) -> None:
-        for each in self._ranks.values():
+        for process in self._ranks.values():
             # Closing alone would not unregister the socket if a newly forked child also has it open.
-            self._hangups.forget(each.descriptor)
-            each.stream.close()
-            self._settings.stack_file(each.pid).unlink(missing_ok=True)
+            self._hangups.forget(process.descriptor)
+            process.stream.close()
+            self._settings.stack_file(process.pid).unlink(missing_ok=True)
         self._ranks.clear()
 
     def end(self, status: int | None) -> Cause:
         self._look_who_ended()
-        files = {rank: self._settings.stack_file(each.pid) for rank, each in sorted(self._ranks.items())}
-        fatal = None if self._lost is None else fatal_signal(files[self._lost[0]])
+        files = {rank: self._settings.stack_file(process.pid) for rank, process in sorted(self._ranks.items())}
+        fatal_number = None if self._lost is None else fatal_signal(files[self._lost[0]])
         stacks = take_stacks(files)  # Ranks that have crashed or were interrupted have dumped their stacks.
+
         if not self._has_begun:
             self._output.copy()
             return Cause(text=self._output.telling_line, is_refusal=True)
         if self._lost is None:
             return Cause(stacks=stacks)
+
         rank = self._lost[0]
-        how = "ended"
-        if fatal is not None:
-            how = how_it_ended(-fatal)
+        ending = "ended"
+        if fatal_number is not None:
+            ending = how_it_ended(-fatal_number)
         elif status is not None:
             self._output.copy()
-            number = _SIGNAL.findall(self._output.tail)
-            how = how_it_ended(-status if number and int(number[-1]) == status else status)
-        return Cause(rank, f"MPI rank {rank} on {socket.gethostname()} {how}", stacks)
+            signal_numbers = _SIGNAL.findall(self._output.tail)
+            ending = how_it_ended(-status if signal_numbers and int(signal_numbers[-1]) == status else status)
+        return Cause(rank, f"MPI rank {rank} on {socket.gethostname()} {ending}", stacks)
 
     def _look_who_ended(self) -> None:
-        if self._lost is None and (ended := self._hangups.first()) is not None:
-            rank = next(rank for rank, each in self._ranks.items() if each.descriptor == ended)
+        if self._lost is None and (descriptor := self._hangups.first()) is not None:
+            rank = next(rank for rank, process in self._ranks.items() if process.descriptor == descriptor)
             self._lost = rank, time.monotonic()
 
     def close(self) -> None:
-        for stream in (*self._connecting, *(each.stream for each in self._ranks.values())):
+        for stream in (*self._connecting, *(process.stream for process in self._ranks.values())):
             stream.receive()  # Handle the results that have already arrived, so that their jobs do not run again.
             stream.close()
         self._selector.unregister(self._listener)

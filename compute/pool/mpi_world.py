@@ -158,6 +158,7 @@ class MpiWorld:
             if status is None and self.ready_s is None:
                 text = f"only {self.connected} of {self._size} MPI ranks had started"
             cause = cause._replace(text=text)
+
         remaining = self._ranks.processes  # The ranks may outlive the launcher.
         if self._process.poll() is None:
             remaining |= freeze(self._process.pid)
@@ -168,6 +169,7 @@ class MpiWorld:
             if started_ticks(pid) == ticks:
                 with suppress(ProcessLookupError):  # It may have just died with the launcher.
                     os.kill(pid, signal.SIGKILL)
+
         mpi_files.remove(self._files)
         self._ranks.close()
         self._stop_watching_launcher()
@@ -185,11 +187,11 @@ class MpiWorld:
             return
         if frame.kind is Kind.READY:
             # If mpiexec belongs to another MPI library than mpi4py, each process believes that it is rank 0 of 1.
-            size, library, place = unpack(frame.payload)
+            size, library, packed_place = unpack(frame.payload)
             if size != self._size or frame.rank in self.places:
                 self.foreign_library = " ".join(re.split(r"[,\n\0]", library)[0].split())
                 return
-            self.places[frame.rank] = Place.unpack(place)
+            self.places[frame.rank] = Place.unpack(packed_place)
             if len(self.places) == self._size:
                 self.ready_s = time.monotonic()
                 self._files = mpi_files.files_of({*self.pids, *family(self.pid)})

@@ -59,7 +59,7 @@ class MpiWorlds:
     """The MPI worlds of a pool. `variables` are added to the environment of their processes.
 
     `failed` is set to the ranks that keep dying at their start. `restarts` counts the deaths of all worlds. `state`
-    describes the processes for the pool's state file. `printed` has the descriptors for their stdout and stderr, if
+    describes the processes for the pool's state file. `output_fds` has the descriptors for their stdout and stderr, if
     these are not the pool's log.
     """
 
@@ -71,9 +71,9 @@ class MpiWorlds:
         cancel_flags: CancelFlags,
         selector: BaseSelector,
         dispatcher: JobDispatcher,
-        printed: tuple[int, int] | None = None,
+        output_fds: tuple[int, int] | None = None,
     ) -> None:
-        self._printed = printed
+        self._printed = output_fds
         self._bundle = dispatcher.mpi_bundle or ""  # The code of the next world that has all ranks.
         self._plan = plan
         self._settings = settings
@@ -102,8 +102,8 @@ class MpiWorlds:
     def ready(self) -> bool:
         """Return whether the pool's start or resizing is over. Running calls do not delay that."""
         if not self._worlds:
-            return any(self._calls.on(each.processes) for each in self._leaving)
-        return all(each.is_verified for each in self._worlds)
+            return any(self._calls.on(world.processes) for world in self._leaving)
+        return all(world.is_verified for world in self._worlds)
 
     @property
     def missing_hosts(self) -> str:
@@ -129,6 +129,7 @@ class MpiWorlds:
             if shared.knows_world_size and len(ranks) < len(self._places):
                 shared.is_spent = self._is_due = True
             return Team(shared, {rank: rank for rank in ranks}) if shared.ready else None
+
         world = self._find(ranks, bundle) or self._add(ranks, bundle)
         world.ranks, world.used_s = ranks, time.monotonic()
         is_ready = world.is_verified and world.processes.ready
@@ -146,15 +147,18 @@ class MpiWorlds:
         self._is_due = time.monotonic() < self._checked_s + CHECK_MIN_S
         if self._is_due:
             return
+
         for world in [*self._leaving]:
             world.processes.check()
             if world.processes.world is None:
                 self._leaving.remove(world)
                 world.processes.close()
+
         may_overlap = not self._settings.why_shared and (self._sizes or not self._plan.config.launcher)
         is_needed = self._plan.needs_mpi or self._settings.why_shared or not self._places
         if not self._worlds and is_needed and (may_overlap or not self._leaving):
             self._add(tuple(range(self._plan.config.ranks)), self._bundle)
+
         if self.outage is not None:
             self.outage.check()
         for world in [*self._worlds]:
@@ -167,7 +171,8 @@ class MpiWorlds:
             elif reason := self._check(world):
                 self._share(f"the launcher cannot start a world of {len(world.ranks)} beside others ({reason})")
                 break
-        self._is_due |= not self.missing_hosts and any(each.processes.world is None for each in self._worlds)
+
+        self._is_due |= not self.missing_hosts and any(entry.processes.world is None for entry in self._worlds)
         self._checked_s, self.state = time.monotonic(), self._describe()
 
     def wait_s(self) -> float:
@@ -179,33 +184,39 @@ class MpiWorlds:
         if self.missing_hosts:  # The worlds that have died must stay, because `check` reports the outage through them.
             return
         ranks = self._plan.config.ranks
-        count = 0
-        room = self._plan.resources.memory_bytes // MEMORY_SHARE
-        for each in sorted(self._idle(), key=lambda each: -each.used_s):
-            count += len(each.ranks)
-            if count > ranks and each.processes.world is not None:  # The first process for each rank is always kept.
-                room -= sum(map(system.resident_bytes, each.processes.world.pids))
-            is_old = (each.bundle or not self._plan.needs_mpi) and time.monotonic() - each.used_s > UNUSED_S
-            if (is_old and not self._settings.why_shared) or room < 0 or count > max(IDLE_MIN, IDLE_EACH * ranks):
-                self._dismiss(each)
+        process_count = 0
+        free_bytes = self._plan.resources.memory_bytes // MEMORY_SHARE
+        for world in sorted(self._idle(), key=lambda world: -world.used_s):
+            process_count += len(world.ranks)
+            if (
+                process_count > ranks and world.processes.world is not None
+            ):  # The first process for each rank is always kept.
+                free_bytes -= sum(map(system.resident_bytes, world.processes.world.pids))
+            is_old = (world.bundle or not self._plan.needs_mpi) and time.monotonic() - world.used_s > UNUSED_S
+            if (
+                (is_old and not self._settings.why_shared)
+                or free_bytes < 0
+                or process_count > max(IDLE_MIN, IDLE_EACH * ranks)
+            ):
+                self._dismiss(world)
 
     def interrupt(self) -> None:
         """Interrupt all running tasks, because `close` is about to kill them."""
-        for each in (*self._worlds, *self._leaving):
-            each.processes.interrupt()
+        for world in (*self._worlds, *self._leaving):
+            world.processes.interrupt()
 
     @property
     def is_unwinding(self) -> bool:
-        return any(each.processes.is_unwinding for each in (*self._worlds, *self._leaving))
+        return any(world.processes.is_unwinding for world in (*self._worlds, *self._leaving))
 
     def close(self, at_once: bool) -> None:
-        every = [each.processes for each in (*self._worlds, *self._leaving)]
-        while not at_once and any(each.world is not None for each in every):
-            for each in every:
-                each.stop()
+        all_processes = [world.processes for world in (*self._worlds, *self._leaving)]
+        while not at_once and any(processes.world is not None for processes in all_processes):
+            for processes in all_processes:
+                processes.stop()
             time.sleep(0.005)
-        for each in every:
-            each.close()
+        for processes in all_processes:
+            processes.close()
         if self.outage is not None:
             self.outage.close()
         self.state = {}
@@ -213,8 +224,8 @@ class MpiWorlds:
     def abandon(self) -> None:
         """Kill all worlds, and put their calls back among the waiting jobs."""
         self.close(at_once=True)
-        for each in (*self._worlds, *self._leaving):
-            self._calls.ranks_died(each.processes, None, "MPI does not start", {}, is_outside=True)
+        for world in (*self._worlds, *self._leaving):
+            self._calls.ranks_died(world.processes, None, "MPI does not start", {}, is_outside=True)
 
     def _in_order(self, ranks: tuple[int, ...]) -> list[int]:
         """Return ranks of the pool in the order of their world. Launchers number a smaller world host by host."""
@@ -227,36 +238,39 @@ class MpiWorlds:
         return () if is_all else tuple(self._places[rank] for rank in self._in_order(ranks))
 
     def _idle(self) -> list[_World]:
-        wanted = self._calls.wanted
-        return [each for each in self._worlds if each.ranks not in wanted and not self._calls.on(each.processes)]
+        requested = self._calls.wanted
+        return [world for world in self._worlds if world.ranks not in requested and not self._calls.on(world.processes)]
 
     def _find(self, ranks: tuple[int, ...], bundle: str) -> _World | None:
         """Return the world that these ranks already have, or an idle one that fits. A ready world is preferred."""
-        worlds = [each for each in self._worlds if each.bundle == bundle]
-        own = max((each for each in worlds if each.ranks == ranks), key=lambda each: each.used_s, default=None)
-        if own is not None and (own.processes.ready or self._calls.on(own.processes)):
-            return own
-        places = self._places_of(ranks)
-        wanted = self._calls.wanted
-        fitting = [each for each in worlds if each.places == places and not self._calls.on(each.processes)]
-        ready = (each for each in fitting if each.processes.ready)
-        return next(ready, own) or next((each for each in fitting if each.ranks not in wanted), None)
+        worlds = [world for world in self._worlds if world.bundle == bundle]
+        current = max((world for world in worlds if world.ranks == ranks), key=lambda world: world.used_s, default=None)
+
+        if current is not None and (current.processes.ready or self._calls.on(current.processes)):
+            return current
+
+        locations = self._places_of(ranks)
+        requested = self._calls.wanted
+        fitting = [world for world in worlds if world.places == locations and not self._calls.on(world.processes)]
+        ready = (world for world in fitting if world.processes.ready)
+        return next(ready, current) or next((world for world in fitting if world.ranks not in requested), None)
 
     def _add(self, ranks: tuple[int, ...], bundle: str = "") -> _World:
-        places = self._places_of(ranks)
-        gpus = {gpu for place in places or self._places for gpu in place.gpus}
+        locations = self._places_of(ranks)
+        gpus = {gpu for location in locations or self._places for gpu in location.gpus}
         if gpus:
-            for each in self._idle():  # A process keeps the memory of its GPUs until it exits.
-                if any(place.gpus & gpus for place in each.places or self._places):
-                    self._dismiss(each)
+            for world in self._idle():  # A process keeps the memory of its GPUs until it exits.
+                if any(location.gpus & gpus for location in world.places or self._places):
+                    self._dismiss(world)
         self.end_surplus()
+
         self._settings = replace(self._settings, world=self._settings.world + 1)
         settings = replace(self._settings, is_for_bundle=bool(bundle))
-        start = WorldStart(self._plan, settings, self._variables, self._cancel_flags, places, self._places)
-        is_trial = places and not self._sizes and not self._plan.resources.overbooks
+        start = WorldStart(self._plan, settings, self._variables, self._cancel_flags, locations, self._places)
+        is_trial = locations and not self._sizes and not self._plan.resources.overbooks
         trial_s = self._trial_s if is_trial else math.inf
         processes = MpiRanks(start, self._selector, self._dispatcher, self._count_death, trial_s, self._printed)
-        self._worlds.append(_World(processes, places, ranks, time.monotonic(), bundle))
+        self._worlds.append(_World(processes, locations, ranks, time.monotonic(), bundle))
         self._is_due = True
         return self._worlds[-1]
 
@@ -279,6 +293,7 @@ class MpiWorlds:
         is_trial &= not self._plan.resources.overbooks  # A shared world could not be larger than the pool.
         if is_trial and processes.world is not None and processes.world.foreign_library:
             return "it started another number of ranks"
+
         try:
             processes.check()
         except NoMpi as error:
@@ -291,30 +306,31 @@ class MpiWorlds:
             self.failed = processes
         if world.is_verified or processes.world is None or not processes.ready:
             return ""
+
         world.is_verified = True
-        found = [place for _, place in sorted(processes.world.places.items())]
+        locations = [location for _, location in sorted(processes.world.places.items())]
         if not self._places:
             start_s = time.monotonic() - processes.world.started_s
             self._trial_s = TRIAL_S + TRIAL_FACTOR * start_s
             if (hosts := self._plan.config.hosts) and self.outage is None:
-                names = dict.fromkeys(names_of(hosts) or launcher_names(hosts, found, os.environ).values())
+                names = dict.fromkeys(names_of(hosts) or launcher_names(hosts, locations, os.environ).values())
                 self.outage = HostOutage([*names], partial(start_probe, self._plan, self._settings.folder), start_s)
-            self._adopt(found)
+            self._adopt(locations)
         elif world.places:
             self._sizes.add(len(world.ranks))
-            if sorted(each.host for each in found) != sorted(each.host for each in world.places):
+            if sorted(entry.host for entry in locations) != sorted(entry.host for entry in world.places):
                 return "it chose other hosts than the pool"
         return ""
 
-    def _adopt(self, places: list[Place]) -> None:
+    def _adopt(self, locations: list[Place]) -> None:
         """Take over the places of the first world, and try at once whether a custom launcher starts a smaller one."""
-        self._places = places
-        hosts = [each.host for each in places]
+        self._places = locations
+        hosts = [location.host for location in locations]
         self._host_order = {host: number for number, host in enumerate(dict.fromkeys(hosts))}
         self._dispatcher.set_hosts(hosts if self._plan.config.hosts else [])
         sizes = [task.ranks for task in self._plan.all_tasks.values() if isinstance(task.ranks, int)]
-        smallest = min(sizes, default=len(places))
-        if self._plan.config.launcher and not self._settings.why_shared and smallest < len(places):
+        smallest = min(sizes, default=len(locations))
+        if self._plan.config.launcher and not self._settings.why_shared and smallest < len(locations):
             self._add(tuple(range(smallest)))
 
     def _share(self, reason: str) -> None:
@@ -329,11 +345,11 @@ class MpiWorlds:
         self.resize(self._plan)
 
     def _describe(self) -> dict[str, Any]:
-        running = [(each, world) for each in (*self._worlds, *self._leaving) if (world := each.processes.world)]
+        running = [(entry, world) for entry in (*self._worlds, *self._leaving) if (world := entry.processes.world)]
         return {
             "launcher": running[0][1].pid if running else None,
             "ranks": [pid for _, world in running for pid in world.pids],
-            "serving": [rank for each, world in running for rank in each.ranks[: len(world.pids)]],
+            "serving": [rank for entry, world in running for rank in entry.ranks[: len(world.pids)]],
             "files": [file for _, world in running for file in world.files],
-            "hosts": [each.host for each in self._places] if self._plan.config.hosts else [],
+            "hosts": [location.host for location in self._places] if self._plan.config.hosts else [],
         }

@@ -20,14 +20,14 @@ class Output:
     and `show`, output is not printed and only the last lines are kept. `show` prints these lines, or an error message
     quotes them.
 
-    `printed` has the descriptors of a program's stdout and stderr, if the output should go there instead of to the
+    `output_fds` has the descriptors of a program's stdout and stderr, if the output should go there instead of to the
     pool's log. `stdout` is the descriptor to which the processes write their standard output.
     """
 
-    def __init__(self, printed: tuple[int, int] | None = None) -> None:
+    def __init__(self, output_fds: tuple[int, int] | None = None) -> None:
         self.read_end, self.write_end = os.pipe()
-        self.stdout = printed[0] if printed else self.write_end
-        self._stderr = printed[1] if printed else None
+        self.stdout = output_fds[0] if output_fds else self.write_end
+        self._stderr = output_fds[1] if output_fds else None
         os.set_blocking(self.read_end, False)
         self._tail: deque[str] = deque(maxlen=TAIL_LINES)
         self._unfinished_line = b""

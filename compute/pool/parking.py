@@ -34,11 +34,11 @@ class Parking(NamedTuple):
 
         `pids` lists the oldest process first.
         """
-        room = self.memory_bytes // MEMORY_SHARE
-        kept = 0
+        free_bytes = self.memory_bytes // MEMORY_SHARE
+        retained = 0
         for pid in reversed(pids):
-            room -= system.resident_bytes(pid)
-            if room < 0 or kept == PARKED_EACH * ranks:
+            free_bytes -= system.resident_bytes(pid)
+            if free_bytes < 0 or retained == PARKED_EACH * ranks:
                 break
-            kept += 1
-        return len(pids) - kept
+            retained += 1
+        return len(pids) - retained

@@ -62,10 +62,10 @@ class JobPrefetcher:
     def take_batches(self) -> list[Sequence[Any]]:
         with suppress(BlockingIOError):
             self.wakeup_socket.recv(4096)
-        found = []
+        batches = []
         while self._batches:
-            found.append(self._batches.popleft())
-        return found
+            batches.append(self._batches.popleft())
+        return batches
 
     def stop(self) -> None:
         """Stop leasing jobs. `take_batches` still returns the jobs that were already leased."""
@@ -84,9 +84,9 @@ class JobPrefetcher:
     def _run(self) -> None:
         wait_s = WAIT_S[0]
         try:
-            while (room := self._room(wait_s)) > 0:
+            while (allowance := self._room(wait_s)) > 0:
                 try:
-                    batch = self._source.take(min(room, TAKE_MAX), wait_s)
+                    batch = self._source.take(min(allowance, TAKE_MAX), wait_s)
                 except PenstockError as error:
                     if not error.retryable or isinstance(error, Closed):
                         raise

@@ -54,8 +54,8 @@ class ProgressSender:
         if id(message) not in self._waiting and (sent is None or sent.answered):
             self._send(message, report)
             return
-        _, later = self._waiting.setdefault(id(message), (message, JobReport()))
-        later.add_report(report)
+        _, merged = self._waiting.setdefault(id(message), (message, JobReport()))
+        merged.add_report(report)
 
     def send_waiting(self) -> None:
         """Send each job's pending progress and log lines, if the broker has answered the job's previous report."""
@@ -72,9 +72,9 @@ class ProgressSender:
                     self._send(*self._waiting.pop(id(message)))
         if self._warned:
             for message in messages:
-                _, notes, lines, size = self._warned.pop(id(message), _Warned(message))
+                _, warnings, lines, size = self._warned.pop(id(message), _Warned(message))
                 if lines > KEPT_LINES or size > KEPT_BYTES:  # The broker has dropped the oldest lines.
-                    message.log(*notes)
+                    message.log(*warnings)
 
     def _send(self, message: Message, report: JobReport) -> None:
         receipts = []
@@ -86,9 +86,11 @@ class ProgressSender:
         self._sent[id(message)] = _Sent(message, receipts)
 
     def _remember_warnings(self, message: Message, lines: Sequence[str]) -> None:
-        _, before, count, size = self._warned.pop(id(message), _Warned(message))
-        if notes := [*dict.fromkeys([*before, *(it for it in lines if it.startswith(NOTE))])][:KEPT_NOTES]:
+        _, old_warnings, count, size = self._warned.pop(id(message), _Warned(message))
+        if warnings := [*dict.fromkeys([*old_warnings, *(line for line in lines if line.startswith(NOTE))])][
+            :KEPT_NOTES
+        ]:
             size += len("".join(lines).encode())
-            self._warned[id(message)] = _Warned(message, notes, count + len(lines), size)
+            self._warned[id(message)] = _Warned(message, warnings, count + len(lines), size)
             if len(self._warned) > WARNED_MAX:
                 del self._warned[next(iter(self._warned))]

@@ -46,13 +46,13 @@ class QueueWatch:
     def run(self, client: Client, consumer: PoolConsumer) -> Steps[None]:
         """Follow the broker's events until the client is closed."""
         stream = EventStream((CANCELLED, DELETED, CREATED), "now", None)
-        is_sure = False
+        has_all_events = False
         while True:
             try:
                 yield from stream.begin()
-                yield from self.check([*(self.missing if is_sure else self._created_ms)])
+                yield from self.check([*(self.missing if has_all_events else self._created_ms)])
                 events = yield from stream.more(PARK_MS)
-                is_sure = all(event.type != DROPPED for event in events)
+                has_all_events = all(event.type != DROPPED for event in events)
                 for event in events:
                     self._handle(event, consumer)
             except Timeout:  # The pool reports an outage itself.
@@ -106,8 +106,8 @@ class QueueWatch:
             if self.missing.pop(queue, None):
                 log.info("the queue %s exists again, and the pool serves it", queue)
 
-    def _miss(self, queue: str, why: str = "was deleted") -> None:
+    def _miss(self, queue: str, reason: str = "was deleted") -> None:
         self._created_ms[queue] = None
-        if self.missing.get(queue) != why:
-            self.missing[queue] = why
-            log.warning("the queue %s %s: the pool keeps running, and waits for it to return", queue, why)
+        if self.missing.get(queue) != reason:
+            self.missing[queue] = reason
+            log.warning("the queue %s %s: the pool keeps running, and waits for it to return", queue, reason)

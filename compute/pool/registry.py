@@ -121,9 +121,9 @@ class StateWriter:
         return self._due_s - time.monotonic()
 
     def update(
-        self, busy: int, reports: int, running: Callable[[], list[dict[str, Any]]], now: bool, **figures: Any
+        self, busy: int, reports: int, running: Callable[[], list[dict[str, Any]]], at_once: bool, **figures: Any
     ) -> None:
-        """Write the state if it has changed, at most once every `WRITE_S`, or immediately if `now` is true.
+        """Write the state if it has changed, at most once every `WRITE_S`, or immediately if `at_once` is true.
 
         Call this in every loop iteration, because it adds up the time for which `busy` ranks were busy. `reports` is
         the number of progress reports so far; a new report means that the result of `running` has changed.
@@ -132,13 +132,15 @@ class StateWriter:
         self._busy_s += self._busy * (now_s - self._since_s)
         self._busy = busy
         self._since_s = now_s
-        if not now and now_s < self._due_s < math.inf:  # A write is already scheduled.
+
+        if not at_once and now_s < self._due_s < math.inf:  # A write is already scheduled.
             return
         state = replace(self.state, busy=busy, **figures)
-        if not now and state == self.state and reports == self._reports:
+        if not at_once and state == self.state and reports == self._reports:
             self._due_s = math.inf
             return
-        self._due_s = now_s if now else min(self._due_s, now_s + WRITE_S)
+
+        self._due_s = now_s if at_once else min(self._due_s, now_s + WRITE_S)
         if now_s >= self._due_s:
             until_ms = time.time_ns() // 1_000_000
             self.state = replace(state, running=running(), busy_ms=int(self._busy_s * 1000), busy_until_ms=until_ms)
@@ -164,39 +166,39 @@ def _is_own(path: str) -> bool:
 
 def temporary_folder() -> tempfile.TemporaryDirectory[str]:
     """Create the directory for a pool's sockets and shared files. Raises InvalidArgument if its path is too long."""
-    folder = tempfile.TemporaryDirectory(prefix=FOLDER_PREFIX)
-    if len(os.fsencode(folder.name)) > FOLDER_BYTES_MAX:
-        folder.cleanup()
+    directory = tempfile.TemporaryDirectory(prefix=FOLDER_PREFIX)
+    if len(os.fsencode(directory.name)) > FOLDER_BYTES_MAX:
+        directory.cleanup()
         raise InvalidArgument(
-            f"the temporary directory {folder.name} has too long a path",
+            f"the temporary directory {directory.name} has too long a path",
             f"socket paths are limited to {system.SOCKET_PATH_MAX} bytes: set TMPDIR to a shorter path, such as /tmp",
         )
-    return folder
+    return directory
 
 
-def own_folder(folder: Path | None) -> Path:
+def own_folder(directory: Path | None) -> Path:
     """Return the directory of the state files, and create it if it is missing.
 
     Raises PermissionDenied if another user owns it, because `stop_pool` sends signals to the pids in its files.
     """
-    folder = folder or default_folder()
-    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    found = folder.lstat()
-    if not stat.S_ISDIR(found.st_mode) or found.st_uid != os.getuid():
-        raise PermissionDenied(f"{folder} is not a directory that you own", "give another directory as state_dir")
-    return folder
+    directory = directory or default_folder()
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    status = directory.lstat()
+    if not stat.S_ISDIR(status.st_mode) or status.st_uid != os.getuid():
+        raise PermissionDenied(f"{directory} is not a directory that you own", "give another directory as state_dir")
+    return directory
 
 
-def state_path(folder: Path | None, pid: int) -> Path:
+def state_path(directory: Path | None, pid: int) -> Path:
     """Return the path of the state file for the pool with this pid on this machine."""
-    return own_folder(folder) / f"{pid}-{pid_space()}.json"
+    return own_folder(directory) / f"{pid}-{pid_space()}.json"
 
 
 class StateFile:
     """The state file of one pool. It is replaced atomically, so readers never see a partial file."""
 
-    def __init__(self, folder: Path | None, pid: int) -> None:
-        self.path = state_path(folder, pid)
+    def __init__(self, directory: Path | None, pid: int) -> None:
+        self.path = state_path(directory, pid)
         self._written = ""
         self._has_warned = False
 
@@ -275,13 +277,13 @@ def _wanted_file(state_file: Path) -> Path:
 def read_state(path: Path) -> PoolState | None:
     """Read a state file. Return None if it is missing or was written by an incompatible version of Penstock."""
     try:
-        found = json.loads(path.read_text())
+        stored = json.loads(path.read_text())
     except (FileNotFoundError, json.JSONDecodeError):
         return None
-    known = {each.name for each in fields(PoolState)}
-    if not isinstance(found, dict) or found.keys() | {"handlers"} != known:
+    field_names = {state_field.name for state_field in fields(PoolState)}
+    if not isinstance(stored, dict) or stored.keys() | {"handlers"} != field_names:
         return None
-    return PoolState(**found)
+    return PoolState(**stored)
 
 
 def pool_status(state_dir: Path | None = None) -> list[PoolState]:
@@ -324,8 +326,8 @@ def _remove_dead(path: Path, state: PoolState) -> None:
         return  # The pool's ranks are still running, so a later call will remove the files.
     if Path(state.folder).name.startswith(FOLDER_PREFIX):
         shutil.rmtree(state.folder, ignore_errors=True)
-    for each in (_token_file(path), _beat_file(path), path):
-        each.unlink(missing_ok=True)
+    for file in (_token_file(path), _beat_file(path), path):
+        file.unlink(missing_ok=True)
 
 
 def _find_pool(name_or_pid: str | int, state_dir: Path | None = None) -> tuple[Path, PoolState]:
@@ -334,16 +336,16 @@ def _find_pool(name_or_pid: str | int, state_dir: Path | None = None) -> tuple[P
     Raises NotFound if there is no such pool, and InvalidArgument if several pools have this name.
     """
     pools = _running(state_dir)
-    found = [(path, pool) for path, pool in pools.items() if str(name_or_pid) in (pool.name, str(pool.pid))]
-    if not found:  # Until 0.3.0, the pool of `up --allow-commands` was named after its queues.
-        found = [(path, pool) for path, pool in pools.items() if name_or_pid == "+".join(pool.queues)]
-    if not found:
-        known = ", ".join(f"{pool.name} (pid {pool.pid})" for pool in pools.values()) or "none"
-        raise NotFound(f"no pool {name_or_pid!r} runs here", f"running: {known}")
-    if len(found) > 1:
-        pids = ", ".join(f"{pool.pid} ({pool.endpoint})" for _, pool in found)
-        raise InvalidArgument(f"{len(found)} pools are called {name_or_pid!r}", f"give one of the pids: {pids}")
-    return found[0]
+    matches = [(path, pool) for path, pool in pools.items() if str(name_or_pid) in (pool.name, str(pool.pid))]
+    if not matches:  # Until 0.3.0, the pool of `up --allow-commands` was named after its queues.
+        matches = [(path, pool) for path, pool in pools.items() if name_or_pid == "+".join(pool.queues)]
+    if not matches:
+        pool_names = ", ".join(f"{pool.name} (pid {pool.pid})" for pool in pools.values()) or "none"
+        raise NotFound(f"no pool {name_or_pid!r} runs here", f"running: {pool_names}")
+    if len(matches) > 1:
+        pids = ", ".join(f"{pool.pid} ({pool.endpoint})" for _, pool in matches)
+        raise InvalidArgument(f"{len(matches)} pools are called {name_or_pid!r}", f"give one of the pids: {pids}")
+    return matches[0]
 
 
 def stop_pool(name_or_pid: str | int, state_dir: Path | None = None, timeout_s: float = 20.0) -> PoolState:
@@ -359,7 +361,7 @@ def stop_and_count(name_or_pid: str | int, state_dir: Path | None, timeout_s: fl
     """Like `stop_pool`, but also return the number of interrupted jobs. Pools before 0.7.0 do not report it."""
     path, pool = _find_pool(name_or_pid, state_dir)
 
-    def ended() -> bool:
+    def has_exited() -> bool:
         nonlocal pool
         pool = read_state(path) or pool
         return not pool.alive
@@ -367,7 +369,7 @@ def stop_and_count(name_or_pid: str | int, state_dir: Path | None, timeout_s: fl
     with _count_file(path).open("a+") as count:
         try:
             os.kill(pool.pid, signal.SIGTERM)
-            wait_until(ended, timeout_s, f"pool {pool.name} (pid {pool.pid}) to exit; it is still shutting down")
+            wait_until(has_exited, timeout_s, f"pool {pool.name} (pid {pool.pid}) to exit; it is still shutting down")
         finally:
             _count_file(path).unlink(missing_ok=True)
         return replace(pool, phase="ended", processes={}, running=[]), int(count.read() or 0)
@@ -384,10 +386,10 @@ def retire_pool(pid: int, state_dir: Path | None = None) -> bool:
 
 
 def _ask_for_ranks(path: Path, pid: int, ranks: int) -> None:
-    wanted = _wanted_file(path)
-    draft = wanted.with_suffix(".new-ranks")
+    ranks_file = _wanted_file(path)
+    draft = ranks_file.with_suffix(".new-ranks")
     draft.write_text(str(ranks))
-    os.replace(draft, wanted)
+    os.replace(draft, ranks_file)
     os.kill(pid, signal.SIGUSR1)
 
 
@@ -404,19 +406,19 @@ def scale_pool(name_or_pid: str | int, ranks: int, state_dir: Path | None = None
     check_ranks(ranks, hosts, pool.processes.get("launcher") is not None, pool.pid)
     _ask_for_ranks(path, pool.pid, ranks)
 
-    def done() -> bool:
+    def is_done() -> bool:
         nonlocal pool
         pool = read_state(path) or pool
         return not pool.alive or (pool.ranks == ranks and pool.phase == "ready")
 
-    wait_until(done, timeout_s, f"pool {pool.name} (pid {pool.pid}) to have {ranks} ranks")
+    wait_until(is_done, timeout_s, f"pool {pool.name} (pid {pool.pid}) to have {ranks} ranks")
     return pool
 
 
-def wait_until(condition: Callable[[], bool], timeout_s: float, what: str) -> None:
-    """Wait until `condition` returns true. After `timeout_s`, raise Timeout with `what` in its message."""
+def wait_until(condition: Callable[[], bool], timeout_s: float, description: str) -> None:
+    """Wait until `condition` returns true. After `timeout_s`, raise Timeout with `description` in its message."""
     deadline = time.monotonic() + timeout_s
     while not condition():
         if time.monotonic() >= deadline:
-            raise TimedOut(f"waited {timeout_s:g} s for {what}")
+            raise TimedOut(f"waited {timeout_s:g} s for {description}")
         time.sleep(0.01)

@@ -126,8 +126,8 @@ class Restarter:
         is_trying = self._thread is not None and self._thread.is_alive()
         if supervisor is None or supervisor.is_leaving or is_trying or number == self.answer.number:
             return
-        answer = partial(self._answer, number, supervisor, on_answer)
-        self._thread = threading.Thread(target=answer, name="penstock restart", daemon=True)
+        serve = partial(self._answer, number, supervisor, on_answer)
+        self._thread = threading.Thread(target=serve, name="penstock restart", daemon=True)
         self._thread.start()
 
     def _answer(self, number: int, supervisor: Supervisor, on_answer: Callable[[], None]) -> None:

@@ -38,21 +38,26 @@ class SourceFiles:
 
     def added(self) -> list[tuple[str, str]]:
         """Return the name and path of each module that is new in one of the packages of the pool's code."""
-        known = self._code.modules
-        tops = {(name.partition(".")[0], is_own(name, source.path, "")) for name, source in known.items()}
-        return [file for top, own in tops for file in files_of(top, "" if own else top) if file[0] not in known]
+        sources = self._code.modules
+        packages = {(name.partition(".")[0], is_own(name, source.path, "")) for name, source in sources.items()}
+        return [
+            file
+            for top, is_user_code in packages
+            for file in files_of(top, "" if is_user_code else top)
+            if file[0] not in sources
+        ]
 
     def changed(self) -> list[str]:
         """Return the names of the source files that were edited since the pool read them.
 
         Each file is reported only once.
         """
-        found = []
+        names = []
         for path, text in self.in_use:
             with suppress(OSError):  # The file may be missing while an editor replaces it.
                 if path not in self._named and (stamp := stamp_of(path)) != self._stamps.get(path):
                     self._stamps[path] = stamp
                     if Path(path).read_bytes() != text:
                         self._named.add(path)
-                        found.append(Path(path).name)
-        return found
+                        names.append(Path(path).name)
+        return names

@@ -35,29 +35,38 @@ LOOK_S: Final = 1.0
 IDLE_LOOK_S: Final = 2.0
 
 
-def stand_in_warning(wanted: str, own: str) -> str:
+def stand_in_warning(job_task: str, pool_task: str) -> str:
     return (
-        f"a job of the task {wanted!r} is run by the function {own!r}, the only task that this pool has for the queue: "
-        f"if that is right, give both the same name, as @task(name={wanted!r}); if not, give {own!r} a name= of its own"
+        f"a job of the task {job_task!r} is run by the function {pool_task!r}, the only task that this pool has for "
+        f"the queue: if that is right, give both the same name, as @task(name={job_task!r}); if not, "
+        f"give {pool_task!r} a name= of its own"
     )
 
 
-def full_names(tasks_of: Mapping[str, Tasks]) -> dict[tuple[str, str], str]:
+def full_names(tasks_by_queue: Mapping[str, Tasks]) -> dict[tuple[str, str], str]:
     """Return the name of each task, by its queue and its full name."""
-    every = ((queue, full_name(task), name) for queue, tasks in tasks_of.items() for name, task in tasks.items())
-    return {(queue, full): name for queue, full, name in every if full and full not in tasks_of[queue]}
+    entries = (
+        (queue, full_name(task), name) for queue, tasks in tasks_by_queue.items() for name, task in tasks.items()
+    )
+    return {
+        (queue, qualified_name): name
+        for queue, qualified_name, name in entries
+        if qualified_name and qualified_name not in tasks_by_queue[queue]
+    }
 
 
 class StandIns:
     """Tracks the unknown task names whose jobs this pool runs with its own task. Not thread-safe.
 
-    `own` maps each queue to the pool's only task for that queue, if that task has no `name=`.
+    `only_tasks` maps each queue to the pool's only task for that queue, if that task has no `name=`.
     """
 
-    def __init__(self, client: Client, own: Mapping[str, str], full_names: Mapping[tuple[str, str], str]) -> None:
-        self.own = own
+    def __init__(
+        self, client: Client, only_tasks: Mapping[str, str], full_names: Mapping[tuple[str, str], str]
+    ) -> None:
+        self.own = only_tasks
         self.full_names = full_names
-        self._queues = sorted({*own, *(queue for queue, _ in full_names)})
+        self._queues = sorted({*only_tasks, *(queue for queue, _ in full_names)})
         self._in_use: set[tuple[str, str]] = set()  # The keys of `full_names` that jobs have carried.
         self._client = client
         # Each (queue, unknown task name) whose jobs this pool runs with its own task. The value holds the client ids of
@@ -96,32 +105,34 @@ class StandIns:
                 pass
             except ProtocolError:  # The broker is older than 0.2.0.
                 self._queues = []
-        more = dict(tasks) if self._taken or self._in_use else {}
+
+        extended = dict(tasks) if self._taken or self._in_use else {}
         for queue, name in (*self._taken, *self._in_use):
-            if (self.full_names.get((queue, name)) or self.own[queue]) in (some := more.get(queue) or ()):
-                more[queue] = [*some, name]
-        return more or tasks
+            if (self.full_names.get((queue, name)) or self.own[queue]) in (names := extended.get(queue) or ()):
+                extended[queue] = [*names, name]
+        return extended or tasks
 
     def checked(self, messages: Sequence[Message]) -> Sequence[Message]:
         """Return the leased jobs that the pool may run, and release the other jobs."""
         if not self._has_taken:
             return messages
-        kept = []
+        runnable = []
         offers = None
         for message in messages:
             queue, name = key = message.queue, client_header(message.all_headers, TASK)
             if name is None or name == self.own.get(queue, name) or key in self._in_use or pool_option(name):
-                kept.append(message)
+                runnable.append(message)
                 continue
+
             offers = self._client._run(operations.pool_offers()) if offers is None else offers
-            is_free = self._taken.get(key) == _older(offers, queue) and not any(key in offer.runs for offer in offers)
-            if is_free and message.all_headers.get(ONLY_TASK):
+            may_run = self._taken.get(key) == _older(offers, queue) and not any(key in offer.runs for offer in offers)
+            if may_run and message.all_headers.get(ONLY_TASK):
                 self._warn(message, key)
-                kept.append(message)
+                runnable.append(message)
                 continue
             self._taken.pop(key, None)
             message.release()
-        return kept
+        return runnable
 
     def _warn(self, message: Message, key: tuple[str, str]) -> None:
         warning = stand_in_warning(key[1], self.own[key[0]])
@@ -134,25 +145,28 @@ class StandIns:
         kinds = self._client._run(operations.demand(queues))
         self._in_use |= self.full_names.keys() & {(kind.queue, kind.task) for kind in kinds}
         waiting = {(kind.queue, kind.task) for kind in kinds if kind.ready and kind.task and not pool_option(kind.task)}
-        others = sorted(key for key in waiting - {*self._taken, *self._in_use} if key[1] != self.own.get(*key))
-        offers = self._client._run(operations.pool_offers()) if others else []
-        for queue, name in others:
-            older = _older(offers, queue)
-            if not any((queue, name) in offer.runs for offer in offers) and self._is_wanted(queue, name, len(older)):
-                self._taken[queue, name] = older
+        unknown = sorted(key for key in waiting - {*self._taken, *self._in_use} if key[1] != self.own.get(*key))
+        offers = self._client._run(operations.pool_offers()) if unknown else []
+
+        for queue, name in unknown:
+            old_pools = _older(offers, queue)
+            if not any((queue, name) in offer.runs for offer in offers) and self._is_wanted(
+                queue, name, len(old_pools)
+            ):
+                self._taken[queue, name] = old_pools
                 self._has_taken = True
 
-    def _is_wanted(self, queue: str, name: str, older: int) -> bool:
+    def _is_wanted(self, queue: str, name: str, old_pool_count: int) -> bool:
         """Return whether this pool may run the next job of the unknown task `name` with its own task.
 
-        `older` is the number of connected pools from older releases, which do not report their tasks.
+        `old_pool_count` is the number of connected pools from older releases, which do not report their tasks.
         """
         for status in (JobStatus.QUEUED, JobStatus.FAILED):
             for row in self._client.search_jobs(queue, status=status, task=name, newest=False, limit=1).jobs:
                 job = self._client.job(row.id)
                 if not self._client._run(operations.is_of_only_task(queue, job.offset)):
                     return False
-                return not older or any(reason.code in ("no_taker", "no_consumer") for reason in job.explain())
+                return not old_pool_count or any(reason.code in ("no_taker", "no_consumer") for reason in job.explain())
         return False
 
 

@@ -87,6 +87,7 @@ class WatchedRanks:
         if self._stop_s != self._cancel_flags.stop_deadline_s():
             self._stop_s = self._cancel_flags.stop_deadline_s()
             self._send_all(Frame(Kind.STOPPING, seconds=self._stop_s - time.monotonic()))
+
         # Read pending heartbeats first, so that hosts do not look silent after this process was suspended.
         self._link.receive()
         if not self._lost and (silent := self._silent_hosts()):
@@ -103,21 +104,25 @@ class WatchedRanks:
         self._send_all(Frame(Kind.KILL))
         silent = self._silent_hosts()
         deadline_s = time.monotonic() + REPORT_S
-        while self._mute_hosts() - silent and (left_s := deadline_s - time.monotonic()) > 0:
-            self._link.wait(left_s)
+        while self._mute_hosts() - silent and (remaining_s := deadline_s - time.monotonic()) > 0:
+            self._link.wait(remaining_s)
+
         ends = [(self._watchers[name].rank, end) for name, end in self._ends.items()]
         stacks = {rank: end.stack for rank, end in ends if rank is not None and end.stack}
         # If the launcher cannot start the ranks of one host, it kills the watchers on the healthy hosts.
         if lost := ", ".join(sorted(self._lost or (self._mute_hosts() if self._by_rank else silent))):
             return Cause(text=f"nothing was heard of {lost} any more", stacks=stacks, is_outside=True)
-        by_itself = [(rank, end) for rank, end in ends if rank is not None and end.by_itself]
-        if not by_itself:
-            known = ", ".join(sorted({each.host for each in self._watchers.values()}))
-            hangs = status is None and not self._by_rank
-            return Cause(text=f"MPI did not start, and only {known or 'no host'} answered" * hangs, stacks=stacks)
+
+        self_exits = [(rank, end) for rank, end in ends if rank is not None and end.by_itself]
+        if not self_exits:
+            connected_hosts = ", ".join(sorted({watcher.host for watcher in self._watchers.values()}))
+            is_hung = status is None and not self._by_rank
+            return Cause(
+                text=f"MPI did not start, and only {connected_hosts or 'no host'} answered" * is_hung, stacks=stacks
+            )
         # Blame a rank that died from a signal, if any. The other ranks probably exited because they lost contact with
         # it.
-        rank, end = min(by_itself, key=lambda each: each[1].status >= 0)
+        rank, end = min(self_exits, key=lambda entry: entry[1].status >= 0)
         return Cause(rank, f"MPI rank {rank} on {self.hosts[rank]} {how_it_ended(end.status)}", stacks)
 
     def close(self) -> None:
@@ -136,6 +141,7 @@ class WatchedRanks:
                 start = RankStart(now_s, _token(), self._code, self._host_files)
                 self._link.send(name, Frame(Kind.START, payload=pack(start)).encode())
             return
+
         watcher.heard_s = now_s
         frame = frame_of(message)
         match frame.kind:
@@ -156,12 +162,12 @@ class WatchedRanks:
 
     def _mute_hosts(self) -> set[str]:
         """Return the hosts on which a watcher process has not yet reported that its MPI rank has exited."""
-        return {each.host for name, each in self._watchers.items() if name not in self._ends}
+        return {watcher.host for name, watcher in self._watchers.items() if name not in self._ends}
 
     def _silent_hosts(self) -> set[str]:
         """Return the hosts that have been silent for too long."""
         since_s = time.monotonic() - self._silence_s
-        return {each.host for each in self._watchers.values() if each.heard_s < since_s}
+        return {watcher.host for watcher in self._watchers.values() if watcher.heard_s < since_s}
 
 
 def _token() -> str | None:

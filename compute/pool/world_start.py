@@ -27,9 +27,9 @@ from .watched_ranks import WatchedRanks
 
 
 class WorldStart:
-    """Starts worlds whose ranks have `places`, which are some of `all_places`.
+    """Starts worlds whose ranks have `locations`, which are some of `all_locations`.
 
-    Without `places`, a world has all ranks of the pool, and the launcher places them.
+    Without `locations`, a world has all ranks of the pool, and the launcher places them.
     """
 
     def __init__(
@@ -38,25 +38,27 @@ class WorldStart:
         settings: PoolSettings,
         variables: Mapping[str, str],
         cancel_flags: CancelFlags,
-        places: Sequence[Place],
-        all_places: Sequence[Place],
+        locations: Sequence[Place],
+        all_locations: Sequence[Place],
     ) -> None:
         config = plan.config
-        self.size = len(places) or config.ranks
+        self.size = len(locations) or config.ranks
         self.command = command_of(config.launcher, self.size)
         self._plan = plan
         self._settings = settings
         self._cancel_flags = cancel_flags
-        self._variables = {**variables, VARIABLE: settings.to_text(), **place_variables(places)}
+        self._variables = {**variables, VARIABLE: settings.to_text(), **place_variables(locations)}
         if "SLURM_JOB_ID" in os.environ:
             self._variables |= overlap(os.environ)
         self._folder = Path(settings.folder, f"hosts-{settings.world}")
         if config.hosts:
             self._folder.mkdir()
             self._variables |= placement(config.hosts, self._folder)
-        if config.hosts and places:
-            names = launcher_names(config.hosts, all_places, os.environ)
-            self._variables |= placement_on([names[each.host] for each in places], self._folder, self.command)
+        if config.hosts and locations:
+            names = launcher_names(config.hosts, all_locations, os.environ)
+            self._variables |= placement_on(
+                [names[location.host] for location in locations], self._folder, self.command
+            )
 
     def world(self, selector: BaseSelector, output: Output, handle: Callable[[Frame], None]) -> MpiWorld:
         """Start a world. Raises OSError if the launcher cannot be run."""
@@ -77,22 +79,22 @@ class WorldStart:
         return MpiWorld(start, self.size, connect, selector, handle)
 
     def close(self) -> None:
-        for folder in (self._folder, self._settings.bundles_folder):
-            shutil.rmtree(folder, ignore_errors=True)
+        for directory in (self._folder, self._settings.bundles_folder):
+            shutil.rmtree(directory, ignore_errors=True)
 
 
-def start_probe(plan: PoolPlan, folder: str, host: str) -> subprocess.Popen[bytes]:
+def start_probe(plan: PoolPlan, directory: str, host: str) -> subprocess.Popen[bytes]:
     """Let the pool's launcher run a Python that does nothing on one host. Raises NoMpi."""
-    own = Path(folder, f"probe-{host}")
-    own.mkdir(exist_ok=True)
-    words = command_of(plan.config.launcher, 1)
-    command = shlex.split(re.sub(r"(-m mpi4py )?-m penstock\.compute\.rank", "-S -c pass", shlex.join(words)))
+    probe_directory = Path(directory, f"probe-{host}")
+    probe_directory.mkdir(exist_ok=True)
+    argv = command_of(plan.config.launcher, 1)
+    command = shlex.split(re.sub(r"(-m mpi4py )?-m penstock\.compute\.rank", "-S -c pass", shlex.join(argv)))
     variables = overlap(os.environ) if "SLURM_JOB_ID" in os.environ else {}
     variables = {
         **plan.config.env,
         **variables,
-        **placement(plan.config.hosts, own),
-        **placement_on([host], own, command),
+        **placement(plan.config.hosts, probe_directory),
+        **placement_on([host], probe_directory, command),
     }
     try:
         return start_mpi(command, environment(variables, None), subprocess.DEVNULL, True, subprocess.DEVNULL)

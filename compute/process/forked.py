@@ -51,9 +51,9 @@ class ForkedProcess:
         return self.returncode
 
     def wait(self, timeout: float | None = None) -> int:
-        began_s = time.monotonic()
+        started_s = time.monotonic()
         while (code := self.poll(0 if timeout is None else os.WNOHANG)) is None:
-            if timeout is not None and time.monotonic() - began_s > timeout:
+            if timeout is not None and time.monotonic() - started_s > timeout:
                 raise subprocess.TimeoutExpired(self.title, timeout)
             time.sleep(POLL_S)
         return code
@@ -91,24 +91,27 @@ def fork_ahead(title: str, load: Callable[[], Main], closes: Iterable[int] = ())
     """
     if not can_fork() or not _project_modules().isdisjoint(sys.modules):  # A copy would hide a project's secrets.py.
         return
+
     sys.stdout.flush()
     gc.freeze()
     try:
-        (ours, theirs), parent = socket.socketpair(), os.getpid()
+        (parent_socket, child_socket), parent = socket.socketpair(), os.getpid()
         pid = os.fork()
     except OSError:  # A limit has been reached. The usual start reports it.
         return
     if pid:
-        theirs.close()
-        _waiting.append(ForkedProcess(title, pid, ours))
+        child_socket.close()
+        _waiting.append(ForkedProcess(title, pid, parent_socket))
         return
+
     os.setsid()
     # After a fork, Python 3.11 still reports the thread id of the parent.
     vars(threading.current_thread())["_native_id"] = threading.get_native_id()
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
     system.die_with_parent(parent)
     system.set_command_line(["penstock", title])
-    ours.close()
+
+    parent_socket.close()
     while _waiting:
         _waiting.pop().stream.close()
     for descriptor in system.descriptors():
@@ -116,14 +119,14 @@ def fork_ahead(title: str, load: Callable[[], Main], closes: Iterable[int] = ())
             if descriptor > 2 and (descriptor in closes or os.get_inheritable(descriptor)):
                 os.close(descriptor)
     _move(os.open(os.devnull, os.O_RDONLY), 0)
-    raise own_main.StartOver(partial(_wait_and_run, theirs, load()))
+    raise own_main.StartOver(partial(_wait_and_run, child_socket, load()))
 
 
 def start_forked(
     title: str, arguments: Sequence[str], env: Mapping[str, str], output: Sequence[int] = (1, 2)
 ) -> ForkedProcess | None:
     """Let a waiting process run, with `output` as its stdout and stderr. Return None if there is no suitable one."""
-    process = next((each for each in _waiting if each.title == title), None)
+    process = next((candidate for candidate in _waiting if candidate.title == title), None)
     if process is not None and process.inherited == _inherited():
         data = marshal.dumps(([*arguments], {**env}))
         with suppress(OSError):  # The process has died, and a new interpreter takes its place.
@@ -138,7 +141,7 @@ def start_forked(
 @atexit.register
 def dismiss(title: str | None = None) -> None:
     """Stop the waiting processes with this title, or all of them."""
-    for process in [each for each in _waiting if title in (None, each.title)]:
+    for process in [candidate for candidate in _waiting if title in (None, candidate.title)]:
         _waiting.remove(process)
         process.kill()
         process.wait()

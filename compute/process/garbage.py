@@ -50,11 +50,14 @@ class Garbage:
         if not self.is_left:
             return
         self.clear_frames()
-        began_s = time.monotonic()
-        if began_s >= self._next_s or system.resident_bytes(os.getpid()) > self._size + GROWTH_BYTES:
+        started_s = time.monotonic()
+        if started_s >= self._next_s or system.resident_bytes(os.getpid()) > self._size + GROWTH_BYTES:
             self.is_left = False
             gc.collect()
-            self._next_s, self._size = began_s + REST * (time.monotonic() - began_s), system.resident_bytes(os.getpid())
+            self._next_s, self._size = (
+                started_s + REST * (time.monotonic() - started_s),
+                system.resident_bytes(os.getpid()),
+            )
 
 
 garbage: Final = Garbage()
@@ -62,27 +65,27 @@ garbage: Final = Garbage()
 
 def _finished_frames(errors: list[BaseException]) -> set[FrameType]:
     """Return the finished frames that these exceptions keep alive, which include the callers of their tracebacks."""
-    found: set[FrameType] = set()
+    frames: set[FrameType] = set()
     frame: FrameType | None
     for error in _with_related(errors):
         for frame, _ in walk_tb(error.__traceback__):
             # The collector tracks a frame only once no thread, generator or coroutine owns it. Clearing the frame of a
             # suspended coroutine would close it, although it may be serving other jobs.
-            while frame is not None and frame not in found and gc.is_tracked(frame):
-                found.add(frame)
+            while frame is not None and frame not in frames and gc.is_tracked(frame):
+                frames.add(frame)
                 frame = frame.f_back
-    return found
+    return frames
 
 
 def _with_related(errors: list[BaseException]) -> Iterator[BaseException]:
     """Yield these exceptions, their causes and contexts, and the members of groups, each of them once."""
-    waiting: list[BaseException | None] = [*errors]
+    pending: list[BaseException | None] = [*errors]
     seen = set()
-    while waiting:
-        error = waiting.pop()
+    while pending:
+        error = pending.pop()
         if error is not None and id(error) not in seen:
             seen.add(id(error))
             yield error
-            waiting += error.__cause__, error.__context__
+            pending += error.__cause__, error.__context__
             if isinstance(error, BaseExceptionGroup):
-                waiting += error.exceptions
+                pending += error.exceptions

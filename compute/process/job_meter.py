@@ -39,7 +39,7 @@ class JobMeter:
     """
 
     def __init__(self) -> None:
-        self.also: Callable[[], None] = lambda: None  # That thread calls this function before each sample.
+        self.also: Callable[[], None] = lambda: None  # The sampling thread calls this before each sample.
         self._is_enabled = False
         self._publish: Callable[[Used], None] | None = None
         self._lock = threading.Lock()
@@ -93,27 +93,28 @@ class JobMeter:
             self._command = Used()
 
     def command_ended(self, cpu_us: int, peak_bytes: int) -> None:
-        """Note what the kernel has reported for the processes of a command."""
+        """Record what the kernel has reported for the processes of a command."""
         self._command = Used(cpu_us, peak_bytes)
 
     def forget(self, runner: int) -> None:
         """Note that the process `runner` has been reaped."""
         self._children_us = {pid: cpu_us for pid, cpu_us in self._children_us.items() if pid != runner}
 
-    def used(self, began_s: float | None = None) -> Used:
+    def used(self, started_s: float | None = None) -> Used:
         """Return what the job that has just ended has used.
 
-        `began_s` is its start by `time.perf_counter`, if tiny jobs have run before it since the last `start` or `lap`.
+        `started_s` is its start by `time.perf_counter`, if tiny jobs have preceded it since the last `start` or `lap`.
         """
         since_s = self._since_s
         if since_s is None or time.perf_counter() - since_s < MEASURED_S:
             return Used()
         if self._runner:
             return Used(self._command.cpu_us, self.peak_bytes())
+
         children = _children()
         cpu_us = self._cpu_us(children)
         self._children_us = children
-        earlier_us = 0 if began_s is None else max(0, int(1e6 * (began_s - since_s)))
+        earlier_us = 0 if started_s is None else max(0, int(1e6 * (started_s - since_s)))
         return Used(max(0, cpu_us - earlier_us), self.peak_bytes())
 
     def peak_bytes(self) -> int | None:
@@ -123,33 +124,39 @@ class JobMeter:
             return None
         if self._runner:
             # A new process starts with the peak of its parent, so only a larger value can be the command's.
-            reported = self._command.memory_bytes or 0
-            return max(self._sampled, reported if reported > system.peak_bytes(self._runner) + (1 << 20) else 0) or None
-        own = system.peak_bytes()
-        reaped = system.MAXRSS_BYTES * getrusage(RUSAGE_CHILDREN).ru_maxrss
-        own = own if own > self._old_peak else system.resident_bytes(os.getpid())
-        return max(own, self._sampled, reaped if reaped > self._reaped_bytes else 0) or None
+            reported_bytes = self._command.memory_bytes or 0
+            return (
+                max(
+                    self._sampled, reported_bytes if reported_bytes > system.peak_bytes(self._runner) + (1 << 20) else 0
+                )
+                or None
+            )
+
+        process_bytes = system.peak_bytes()
+        reaped_bytes = system.MAXRSS_BYTES * getrusage(RUSAGE_CHILDREN).ru_maxrss
+        process_bytes = process_bytes if process_bytes > self._old_peak else system.resident_bytes(os.getpid())
+        return max(process_bytes, self._sampled, reaped_bytes if reaped_bytes > self._reaped_bytes else 0) or None
 
     def _cpu_us(self, children: dict[int, int]) -> int:
         own_us, reaped_us, _ = _counters()
         # A child that is older than this job has used some of its time for earlier jobs.
-        of_children = reaped_us - self._reaped_us + sum(children.values()) - sum(self._children_us.values())
-        return max(0, own_us - self._own_us) + max(0, of_children)
+        children_us = reaped_us - self._reaped_us + sum(children.values()) - sum(self._children_us.values())
+        return max(0, own_us - self._own_us) + max(0, children_us)
 
     def _sample_forever(self) -> None:
-        idle = 0
+        idle_samples = 0
         pause_s = SAMPLE_S
-        known = dict[int, int]()
+        children = dict[int, int]()
         while True:
             time.sleep(pause_s)
             self.also()
             since_s = self._since_s
             cpu_s = time.thread_time()
-            idle = idle + 1 if since_s is None else 0
-            if idle >= IDLE_SAMPLES:
+            idle_samples = idle_samples + 1 if since_s is None else 0
+            if idle_samples >= IDLE_SAMPLES:
                 self._sleep()
             elif since_s is not None and time.perf_counter() - since_s >= MEASURED_S:
-                known = self._sample(since_s, known)
+                children = self._sample(since_s, children)
             pause_s = max(SAMPLE_S, REST * (time.thread_time() - cpu_s))
 
     @property
@@ -164,21 +171,23 @@ class JobMeter:
         self._is_asleep = False
         self._woken.clear()
 
-    def _sample(self, since_s: float, known: dict[int, int]) -> dict[int, int]:
-        """Take a sample, and return the live descendants. `known` is the result of the previous call."""
+    def _sample(self, since_s: float, previous_children: dict[int, int]) -> dict[int, int]:
+        """Take a sample, and return the live descendants. `previous_children` is the result of the previous call."""
         children = _children()
         runner = self._runner
         pids = [*system.with_descendants([runner])][1:] if runner else [*children]
         sizes = [system.peak_bytes(pid) for pid in pids if pid not in self._children_us]
         if runner:  # Until the command has started, its process shows the peak of the runner.
             sizes = [size for size in sizes if size != system.peak_bytes(runner)]
+
         # A brand-new child may still use its parent's address space, which would then be counted twice.
-        together = [pid for pid in pids if pid in known] + ([] if runner else [os.getpid()])
-        if len(together) > 1:
-            sizes.append(sum([system.proportional_bytes(pid) for pid in together]))
+        shared_pids = [pid for pid in pids if pid in previous_children] + ([] if runner else [os.getpid()])
+        if len(shared_pids) > 1:
+            sizes.append(sum([system.proportional_bytes(pid) for pid in shared_pids]))
         if not runner:
             peak = system.peak_bytes()
             sizes.append(peak if peak > self._old_peak else system.resident_bytes(os.getpid()))
+
         cpu_us = self._cpu_us(children)
         with self._lock:
             if (self._since_s, self._runner) == (since_s, runner):

@@ -56,11 +56,15 @@ def overlap(environment: Mapping[str, str]) -> dict[str, str]:
 
 def outside_launcher(environment: Mapping[str, str]) -> dict[str, str]:
     """Return an environment in which MPI starts alone, and in which mpiexec and srun can start new worlds."""
-    kept = {name: value for name, value in environment.items() if not OF_A_RANK.match(name)}
+    variables = {name: value for name, value in environment.items() if not OF_A_RANK.match(name)}
     if not is_in_step(environment):
-        return kept
+        return variables
     # A new srun would take the cores of the pool's own step as its --cpu-bind option.
-    return ON_THIS_HOST | overlap(kept) | {name: kept[name] for name in kept if not name.startswith("SLURM_CPU_BIND")}
+    return (
+        ON_THIS_HOST
+        | overlap(variables)
+        | {name: variables[name] for name in variables if not name.startswith("SLURM_CPU_BIND")}
+    )
 
 
 def is_finalized() -> bool:
@@ -133,11 +137,11 @@ def _try_in_child() -> str:
     """Start MPI in a new process, and return why that failed, or ""."""
     command = [sys.executable, "-c", f"import sys; sys.path[:] = sys.argv[1:]; import {_MODULE}", *sys.path]
     try:
-        done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, timeout=TRIAL_S, check=False)
+        trial = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, timeout=TRIAL_S, check=False)
     except subprocess.TimeoutExpired:
         return f"it did not start within {TRIAL_S:g} s"
-    lines = re.findall(r"(?m)^(?!Traceback| ).*[A-Za-z].*", done.stderr.decode(errors="replace"))
-    return "" if done.returncode == 0 else next(iter(lines), f"exit code {done.returncode}")
+    lines = re.findall(r"(?m)^(?!Traceback| ).*[A-Za-z].*", trial.stderr.decode(errors="replace"))
+    return "" if trial.returncode == 0 else next(iter(lines), f"exit code {trial.returncode}")
 
 
 def _unlink_segment() -> None:

@@ -22,7 +22,7 @@ from ...common.system import system
 from ...common.units import size_text
 from .resources import ROOT, SLURM_MEMORY, cgroups_of, memory_of
 
-# The memory is measured every LOOK_S, but in at most one part of the time in REST.
+# The memory is measured every POLL_INTERVAL_S, or less often if measuring is slow (see PAUSE_FACTOR).
 LOOK_S = 0.1
 REST = 50
 NEAR: Final = 0.85  # Above this part of the limit, the running jobs get a note, in case the whole pool is killed.
@@ -45,26 +45,28 @@ class MemoryLimit:
 
         If Slurm is about to kill the pool, first kill the largest process tree among `roots`.
         """
-        began_s = time.monotonic()
+        started_s = time.monotonic()
         pids = [*system.with_descendants([os.getpid()])]
-        used = sum(map(system.resident_bytes, pids))
-        note = ""
-        if used > self._bytes / 2 and "overmemorykill" in self._enforcement:
-            size = (
+        used_bytes = sum(map(system.resident_bytes, pids))
+
+        warning = ""
+        if used_bytes > self._bytes / 2 and "overmemorykill" in self._enforcement:
+            measure = (
                 system.proportional_bytes if re.search("usepss|noshare", self._enforcement) else system.resident_bytes
             )
-            trees = {root: [*system.with_descendants([root])] for root in roots} if used > self._bytes else {}
-            if trees and sum(map(size, pids)) > self._bytes:
+            trees = {root: [*system.with_descendants([root])] for root in roots} if used_bytes > self._bytes else {}
+            if trees and sum(map(measure, pids)) > self._bytes:
                 self._has_killed = True
-                for pid in max(trees.values(), key=lambda tree: sum(map(size, tree))):
+                for pid in max(trees.values(), key=lambda tree: sum(map(measure, tree))):
                     with suppress(ProcessLookupError):
                         os.kill(pid, signal.SIGKILL)
-        elif used > NEAR * self._bytes and began_s >= self._note_s:
-            self._note_s = began_s + NOTE_S
-            if (used := sum(map(system.proportional_bytes, pids))) > NEAR * self._bytes:
-                note = f"the jobs on this node use {size_text(used)} of memory, and {self._limit_text}"
-        self.look_s = time.monotonic() + min(1.0, max(LOOK_S, REST * (time.monotonic() - began_s)))
-        return note
+        elif used_bytes > NEAR * self._bytes and started_s >= self._note_s:
+            self._note_s = started_s + NOTE_S
+            if (used_bytes := sum(map(system.proportional_bytes, pids))) > NEAR * self._bytes:
+                warning = f"the jobs on this node use {size_text(used_bytes)} of memory, and {self._limit_text}"
+
+        self.look_s = time.monotonic() + min(1.0, max(LOOK_S, REST * (time.monotonic() - started_s)))
+        return warning
 
     def why_killed(self) -> str:
         """Return the end of a sentence about a process that has just died, or "" if the limit has not killed it."""
@@ -78,22 +80,22 @@ class MemoryLimit:
 
     @property
     def _limit_text(self) -> str:
-        who = "the Slurm job's" if "SLURM_JOB_ID" in os.environ else "the pool's"
-        return f"{who} memory limit is {size_text(self._bytes)}; raise it, or give the jobs the option memory"
+        owner = "the Slurm job's" if "SLURM_JOB_ID" in os.environ else "the pool's"
+        return f"{owner} memory limit is {size_text(self._bytes)}; raise it, or give the jobs the option memory"
 
     @cached_property
     def _enforcement(self) -> str:
         """Slurm's setting JobAcctGatherParams in lower case, or "" if it cannot be read."""
         with suppress(OSError, subprocess.SubprocessError):
-            shown = subprocess.run(["scontrol", "show", "config"], capture_output=True, text=True, timeout=5).stdout
-            return "".join(re.findall(r"(?m)^jobacctgatherparams.*", shown.lower()))
+            config = subprocess.run(["scontrol", "show", "config"], capture_output=True, text=True, timeout=5).stdout
+            return "".join(re.findall(r"(?m)^jobacctgatherparams.*", config.lower()))
         return ""
 
 
 def _kernel_kills() -> int:
     """Return how many processes of this process's control group the kernel has killed for lack of memory."""
-    for folder in cgroups_of("memory", ROOT):
+    for directory in cgroups_of("memory", ROOT):
         for name in ("memory.events", "memory.oom_control"):  # These are the files of version 2 and version 1.
             with suppress(OSError):
-                return sum(map(int, re.findall(r"(?m)^oom_kill (\d+)", (folder / name).read_text())))
+                return sum(map(int, re.findall(r"(?m)^oom_kill (\d+)", (directory / name).read_text())))
     return 0

@@ -52,7 +52,7 @@ def unlink_lone_segment() -> None:
 def files_of(pids: Iterable[int]) -> set[str]:
     """Return the paths of the MPI files and directories that these processes have open or mapped, unless unlinked."""
     opened = {path for pid in pids for path in system.open_paths(pid)}
-    return {found[1] for found in map(_OF_MPI.fullmatch, opened) if found is not None}
+    return {match[1] for match in map(_OF_MPI.fullmatch, opened) if match is not None}
 
 
 def remove(paths: Iterable[str]) -> None:

@@ -38,9 +38,9 @@ def socket_that_closes_first() -> socket.socket:
     Linux closes the files of a dead process from the highest descriptor down, so the socket gets the highest
     descriptor.
     """
-    with socket.socket(socket.AF_UNIX) as anywhere:
+    with socket.socket(socket.AF_UNIX) as temporary:
         highest = max(system.descriptors())
-        return socket.socket(fileno=fcntl.fcntl(anywhere, fcntl.F_DUPFD_CLOEXEC, highest + 1))
+        return socket.socket(fileno=fcntl.fcntl(temporary, fcntl.F_DUPFD_CLOEXEC, highest + 1))
 
 
 def check_ranks(ranks: int, hosts: int, has_mpi: bool, pid: int = 0) -> None:
@@ -48,11 +48,11 @@ def check_ranks(ranks: int, hosts: int, has_mpi: bool, pid: int = 0) -> None:
 
     A `pid` of 0 means this process. The hard limit is checked, because pools raise their soft limit to it.
     """
-    each = max(OF_RANK / hosts, 1) if has_mpi else OF_WORKER
-    needed = OWN_FILES + ceil(each * ranks)
-    most = system.file_limit(pid)
-    if most != resource.RLIM_INFINITY and needed > most:
+    files_per_rank = max(OF_RANK / hosts, 1) if has_mpi else OF_WORKER
+    needed = OWN_FILES + ceil(files_per_rank * ranks)
+    limit = system.file_limit(pid)
+    if limit != resource.RLIM_INFINITY and needed > limit:
         raise LimitReached(
-            f"{ranks} ranks need {needed} open files, but the limit per process is {most}",
-            f"start pools of at most {max(1, int((most - OWN_FILES) / each))} ranks, or {RAISE}",
+            f"{ranks} ranks need {needed} open files, but the limit per process is {limit}",
+            f"start pools of at most {max(1, int((limit - OWN_FILES) / files_per_rank))} ranks, or {RAISE}",
         )

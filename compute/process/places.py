@@ -47,11 +47,11 @@ class Place(NamedTuple):
         return {(self.host, gpu) for gpu in gpus_of(dict(self.variables))[1]}
 
 
-def place_variables(places: Sequence[Place]) -> dict[str, str]:
+def place_variables(locations: Sequence[Place]) -> dict[str, str]:
     """Return the environment variable that gives each rank of a world its place. Equal places are listed once."""
-    numbers: dict[object, int] = {}
-    of_ranks = [numbers.setdefault((each.cores, each.variables), len(numbers)) for each in places]
-    return {VARIABLE: json.dumps([[*numbers], of_ranks])} if places else {}
+    indexes: dict[object, int] = {}
+    index_by_rank = [indexes.setdefault((location.cores, location.variables), len(indexes)) for location in locations]
+    return {VARIABLE: json.dumps([[*indexes], index_by_rank])} if locations else {}
 
 
 def prepare_place() -> None:
@@ -69,9 +69,9 @@ def take_place(rank: int) -> None:
 
 
 def _take(text: str, rank: int) -> None:
-    places, of_ranks = json.loads(text)
-    if rank < len(of_ranks):  # Otherwise the launcher has ignored the size, which the supervisor notices.
-        cores, variables = places[of_ranks[rank]]
+    locations, index_by_rank = json.loads(text)
+    if rank < len(index_by_rank):  # Otherwise the launcher has ignored the size, which the supervisor notices.
+        cores, variables = locations[index_by_rank[rank]]
         os.environ.update(variables)
         if cores and hasattr(os, "sched_setaffinity"):
             with suppress(OSError):  # The batch system confines the process to other cores, which it then keeps.

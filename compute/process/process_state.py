@@ -52,11 +52,11 @@ class ProcessState:
         self._variables = dict(os.environ)
         self.is_touched = False
 
-    def _note(self, event: str, about: tuple[Any, ...]) -> None:
+    def _note(self, event: str, event_args: tuple[Any, ...]) -> None:
         self.is_touched = True
         # Keep environment variables that a module sets on import, because the module will not set them again.
         if event != "os.chdir" and is_importing():
-            name, *value = map(os.fsdecode, about)
+            name, *value = map(os.fsdecode, event_args)
             self._variables.pop(name, None)
             self._variables.update(dict.fromkeys([name], *value) if value else {})
 
@@ -78,10 +78,10 @@ class ProcessState:
         self.is_touched = False
 
     def _restore_variables(self) -> None:
-        now = dict(os.environ)
-        for name in now.keys() - self._variables.keys():
+        current = dict(os.environ)
+        for name in current.keys() - self._variables.keys():
             del os.environ[name]
-        for name, value in self._variables.items() - now.items():
+        for name, value in self._variables.items() - current.items():
             os.environ[name] = value
 
 

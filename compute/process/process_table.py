@@ -37,15 +37,15 @@ def family(root: int) -> dict[int, int]:
     for pid in system.pids():
         if (parent := system.parent_of(pid)) is not None:
             children.setdefault(parent, []).append(pid)
-    found: dict[int, int] = {}
-    waiting = [root]
-    while waiting:
-        pid = waiting.pop()
+    start_ticks: dict[int, int] = {}
+    pending = [root]
+    while pending:
+        pid = pending.pop()
         ticks = started_ticks(pid)
         if ticks is not None:
-            found[pid] = ticks
-        waiting += children.get(pid, [])
-    return found
+            start_ticks[pid] = ticks
+        pending += children.get(pid, [])
+    return start_ticks
 
 
 def freeze(root: int) -> dict[int, int]:
@@ -54,11 +54,11 @@ def freeze(root: int) -> dict[int, int]:
     Return {pid: start time}.
     """
     frozen: dict[int, int] = {}
-    while new := family(root).items() - frozen.items():
-        for pid, _ in new:
+    while new_processes := family(root).items() - frozen.items():
+        for pid, _ in new_processes:
             with suppress(*GONE):
                 os.kill(pid, signal.SIGSTOP)
-        frozen.update(new)
+        frozen.update(new_processes)
     return frozen
 
 
@@ -75,8 +75,8 @@ def how_it_ended(returncode: int) -> str:
     """Describe a `Popen.returncode` as a phrase that can follow "the process"."""
     if returncode >= 0:
         return f"ended with exit code {returncode}"
-    more = ": somebody killed it, or the machine had no memory left" if returncode == -signal.SIGKILL else ""
+    hint = ": somebody killed it, or the machine had no memory left" if returncode == -signal.SIGKILL else ""
     try:
-        return f"was ended by {signal.Signals(-returncode).name}{more}"
+        return f"was ended by {signal.Signals(-returncode).name}{hint}"
     except ValueError:  # Real-time signals have no names.
         return f"was ended by signal {-returncode}"

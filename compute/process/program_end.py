@@ -54,16 +54,17 @@ class ProgramEnd:
         threads = threading.enumerate()
         half_time_s = time.monotonic() + limit_s / 2
         handlers: list[partial[Any]] = []
-        outer = self._handlers
+        outer_handlers = self._handlers
         self._handlers = handlers
         log_handlers = _LOG_HANDLERS[:]
         finalizers = {*_FINALIZERS}
+
         try:
             yield
             _wait_for_threads(threads, min(half_time_s, time.monotonic() + THREADS_S))
         finally:
-            self._handlers = outer
-            handlers += (partial(_call, each, (), {}) for each in _finalizers_of_script(finalizers))
+            self._handlers = outer_handlers
+            handlers += (partial(_call, finalizer, (), {}) for finalizer in _finalizers_of_script(finalizers))
             # The handlers may tear down what a module has cached for later jobs.
             self.is_spoiled |= bool(handlers)
             try:
@@ -72,15 +73,17 @@ class ProgramEnd:
             finally:
                 flush_output()
                 self._wrappers += (
-                    each for each in (sys.stdin, sys.stdout, sys.stderr) if each not in streams and _is_standard(each)
+                    stream
+                    for stream in (sys.stdin, sys.stdout, sys.stderr)
+                    if stream not in streams and _is_standard(stream)
                 )
                 (sys.stdin, sys.stdout, sys.stderr) = streams
                 sys.argv = arguments
                 self.is_spoiled |= bool(self._wrappers) or _targets() != targets
-                for each in _added_log_handlers(log_handlers):
+                for log_handler in _added_log_handlers(log_handlers):
                     self.is_spoiled = True
                     with suppress(ValueError):  # The job has closed the handler's file.
-                        each.flush()
+                        log_handler.flush()
                 self._files.flush()
 
     def _add_handler(self, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
@@ -92,7 +95,7 @@ class ProgramEnd:
     def _remove_handler(self, function: Callable[..., Any], /) -> None:
         self._unregister(function)
         if self._handlers:
-            self._handlers[:] = [each for each in self._handlers if each.args[0] != function]
+            self._handlers[:] = [handler for handler in self._handlers if handler.args[0] != function]
 
 
 def _call(function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
@@ -102,10 +105,16 @@ def _call(function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str,
         log.exception("an exit handler of the job has failed")
 
 
-def _finalizers_of_script(before: set[Any]) -> list[Any]:
+def _finalizers_of_script(old_finalizers: set[Any]) -> list[Any]:
     """Return the new finalizers whose function is in a script. Such a function keeps the script's objects alive."""
-    new = [(each, about) for each, about in _FINALIZERS.copy().items() if each not in before]
-    return [each for each, about in new if about.atexit and getattr(about.func, "__module__", "") == "__main__"]
+    new_finalizers = [
+        (finalizer, info) for finalizer, info in _FINALIZERS.copy().items() if finalizer not in old_finalizers
+    ]
+    return [
+        finalizer
+        for finalizer, info in new_finalizers
+        if info.atexit and getattr(info.func, "__module__", "") == "__main__"
+    ]
 
 
 def _is_library(namespace: dict[str, Any]) -> bool:
@@ -120,38 +129,40 @@ def _is_standard(stream: Any) -> bool:
     return False
 
 
-def _added_log_handlers(before: list[Any]) -> list[logging.Handler]:
+def _added_log_handlers(old_references: list[Any]) -> list[logging.Handler]:
     """Return the new handlers that are attached to a logger, except those that would suit the next job too."""
-    if not (new := {reference() for reference in _LOG_HANDLERS if reference not in before}):
+    if not (new_handlers := {reference() for reference in _LOG_HANDLERS if reference not in old_references}):
         return []
     loggers = logging.root, *logging.root.manager.loggerDict.values()
-    attached = new.intersection(each for logger in loggers for each in getattr(logger, "handlers", ()))
+    attached = new_handlers.intersection(handler for logger in loggers for handler in getattr(logger, "handlers", ()))
     return [
-        each
-        for each in attached
-        if not isinstance(each, logging.NullHandler) and not _is_standard(getattr(each, "stream", None))
+        handler
+        for handler in attached
+        if not isinstance(handler, logging.NullHandler) and not _is_standard(getattr(handler, "stream", None))
     ]
 
 
 def _targets() -> list[object]:
     """Return a value that changes if a standard stream is closed or leads somewhere else."""
-    found: list[object] = []
+    identities: list[object] = []
     with suppress(AttributeError, OSError, ValueError):  # A closed stream makes the list shorter.
-        found += (os.fstat(stream.fileno())[1:3] for stream in (sys.stdout, sys.stderr, sys.stdin))
-    return found
+        identities += (os.fstat(stream.fileno())[1:3] for stream in (sys.stdout, sys.stderr, sys.stdin))
+    return identities
 
 
-def _wait_for_threads(earlier: list[threading.Thread], deadline_s: float) -> None:
+def _wait_for_threads(old_threads: list[threading.Thread], deadline_s: float) -> None:
     # A thread pool's worker looks idle just before it takes its next call, so all must look idle twice.
     was_idle = False
-    while new := [each for each in threading.enumerate() if not each.daemon and each not in earlier]:
-        busy = [each.name for each in new if _is_busy(each)]
-        if was_idle and not busy:
+    while new_threads := [
+        thread for thread in threading.enumerate() if not thread.daemon and thread not in old_threads
+    ]:
+        busy_names = [thread.name for thread in new_threads if _is_busy(thread)]
+        if was_idle and not busy_names:
             return
-        if busy and time.monotonic() > deadline_s:
-            log.warning("the job is done, but its threads are still running (%s): join them", ", ".join(busy))
+        if busy_names and time.monotonic() > deadline_s:
+            log.warning("the job is done, but its threads are still running (%s): join them", ", ".join(busy_names))
             return
-        was_idle = not busy
+        was_idle = not busy_names
         time.sleep(POLL_S)
 
 

@@ -119,11 +119,11 @@ def run(parent: int, program: str, words: list[str], patient: bool = False) -> i
     if events.is_orphan:  # The parent exited before the parent-death signal was set up.
         return CANNOT_START
     try:
-        started = _spawn(program, words, os.environ, ())
+        pid = _spawn(program, words, os.environ, ())
     except OSError as error:
         sys.stderr.write(cannot_start(program, error.errno or 0))
         return CANNOT_START
-    return _finish(started, events, patient)[0]
+    return _finish(pid, events, patient)[0]
 
 
 def serve(parent: int) -> None:
@@ -140,38 +140,41 @@ def serve(parent: int) -> None:
         if size := ORDER.unpack(order)[1]:  # Otherwise it is a signal for a command that has already exited.
             data = bytearray()
             while len(data) < size:
-                if not (more := orders.recv(size - len(data))):
+                if not (chunk := orders.recv(size - len(data))):
                     return
-                data += more
+                data += chunk
             orders.sendall(_run_order(data, outputs, events))
 
 
 def _run_order(data: bytearray, outputs: Sequence[int], events: _Events) -> bytes:
-    program, words, environment, cwd, umask, cores, hiding = marshal.loads(data)
-    started = 0
+    program, argv, environment, cwd, umask, cores, hiding = marshal.loads(data)
+    pid = 0
     code = CANNOT_START
     peak = 0
     error_number = 0
+
     try:
-        for each in outputs:
-            os.set_inheritable(each, False)
+        for descriptor in outputs:
+            os.set_inheritable(descriptor, False)
         os.umask(umask)
         if sys.platform == "linux" and cores:
             os.sched_setaffinity(0, cores)
         os.chdir(cwd)
         if hiding is None:
-            started = _spawn(program, words, environment, outputs)
+            pid = _spawn(program, argv, environment, outputs)
         else:
-            started = _spawn_confined(program, words, environment, outputs, hiding)
+            pid = _spawn_confined(program, argv, environment, outputs, hiding)
     except OSError as error:
         error_number = error.errno or errno.EIO
+
     os.chdir("/")  # Do not keep the command's file system busy.
-    if started:
-        code, peak = _finish(started, events, False, outputs[1])
-    for each in outputs:  # The worker process reads until now, even if the command has closed its output.
-        os.close(each)
-    used = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return REPORT.pack(code, error_number, round(1e6 * (used.ru_utime + used.ru_stime)), peak)
+    if pid:
+        code, peak = _finish(pid, events, False, outputs[1])
+    for descriptor in outputs:  # The worker process reads until now, even if the command has closed its output.
+        os.close(descriptor)
+
+    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return REPORT.pack(code, error_number, round(1e6 * (usage.ru_utime + usage.ru_stime)), peak)
 
 
 def cannot_start(program: str, error_number: int) -> str:
@@ -180,15 +183,15 @@ def cannot_start(program: str, error_number: int) -> str:
     return f"{program} cannot be started: {os.strerror(error_number)}{hint}\n"
 
 
-def _spawn(program: str, words: list[str], environment: Mapping[str, str], outputs: Sequence[int]) -> int:
-    actions = [(os.POSIX_SPAWN_DUP2, each, number) for number, each in enumerate(outputs, 1)]
+def _spawn(program: str, argv: list[str], environment: Mapping[str, str], outputs: Sequence[int]) -> int:
+    actions = [(os.POSIX_SPAWN_DUP2, descriptor, number) for number, descriptor in enumerate(outputs, 1)]
     return os.posix_spawn(
-        program, words, environment, file_actions=actions, setpgroup=0, setsigmask=(), setsigdef=_IGNORED
+        program, argv, environment, file_actions=actions, setpgroup=0, setsigmask=(), setsigdef=_IGNORED
     )
 
 
 def _spawn_confined(
-    program: str, words: list[str], environment: Mapping[str, str], outputs: Sequence[int], hiding: Hiding
+    program: str, argv: list[str], environment: Mapping[str, str], outputs: Sequence[int], hiding: Hiding
 ) -> int:
     """Start a command as `_spawn` does, but hide some paths from it. It never runs if they cannot be hidden."""
     script, paths = hiding
@@ -203,7 +206,7 @@ def _spawn_confined(
             except OSError as error:
                 os.write(2, os.fsencode(f"{error.filename or program}: {error.strerror}\n"))
             else:
-                os.execve(program, words, environment)
+                os.execve(program, argv, environment)
         except OSError as error:
             os.write(writer, bytes([error.errno or errno.EIO]))
         finally:
@@ -235,28 +238,29 @@ def _prepare_child(outputs: Sequence[int]) -> None:
     for number in (*_SIGNALS, *_IGNORED):
         signal.signal(number, signal.SIG_DFL)
     signal.pthread_sigmask(signal.SIG_SETMASK, ())
-    for target, each in enumerate(outputs, 1):
-        os.dup2(each, target)
+    for target, descriptor in enumerate(outputs, 1):
+        os.dup2(descriptor, target)
 
 
-def _finish(started: int, events: _Events, patient: bool, stderr: int | None = None) -> tuple[int, int]:
+def _finish(pid: int, events: _Events, patient: bool, stderr: int | None = None) -> tuple[int, int]:
     """Wait for the command, kill what it leaves behind, and return its exit code and its largest `ru_maxrss`."""
-    ended: Ended = {}
-    _wait(started, events, ended, patient)
+    exits: Ended = {}
+    _wait(pid, events, exits, patient)
     if _HAS_PRCTL:
-        is_cut = started in ended and ended[started][0] == 0 and _collect(ended)
-        kill_descendants(ended)
-        if is_cut and stderr is not None:
+        has_leftovers = pid in exits and exits[pid][0] == 0 and _collect(exits)
+        kill_descendants(exits)
+        if has_leftovers and stderr is not None:
             with suppress(BrokenPipeError):  # The worker process has exited.
                 os.write(stderr, LEFT_BEHIND)
     else:
-        _kill_group(started, signal.SIGKILL)
-        if started not in ended:
-            os.kill(started, signal.SIGKILL)  # It may have left its process group.
-            _, status, usage = os.wait4(started, 0)
-            ended[started] = status, usage.ru_maxrss
-    status = ended[started][0] if started in ended else signal.SIGKILL
-    return os.waitstatus_to_exitcode(status), max((peak for _, peak in ended.values()), default=0)
+        _kill_group(pid, signal.SIGKILL)
+        if pid not in exits:
+            os.kill(pid, signal.SIGKILL)  # It may have left its process group.
+            _, status, usage = os.wait4(pid, 0)
+            exits[pid] = status, usage.ru_maxrss
+
+    status = exits[pid][0] if pid in exits else signal.SIGKILL
+    return os.waitstatus_to_exitcode(status), max((peak for _, peak in exits.values()), default=0)
 
 
 def adopt_orphans() -> None:
@@ -269,13 +273,13 @@ def _prctl(option: int, value: int) -> None:
         ctypes.CDLL(None).prctl(option, value, 0, 0, 0)
 
 
-def kill_descendants(ended: Ended) -> None:
-    """Kill all children and the orphans that they leave, and store their statuses in `ended`."""
-    while _collect(ended) and _kill_children():
+def kill_descendants(exits: Ended) -> None:
+    """Kill all children and the orphans that they leave, and store their statuses in `exits`."""
+    while _collect(exits) and _kill_children():
         sleep(_KILL_S)
 
 
-def _wait(program: int, events: _Events, ended: Ended, patient: bool) -> None:
+def _wait(program: int, events: _Events, exits: Ended, patient: bool) -> None:
     """Forward signals to the command until it is time to kill its remaining processes."""
     deadline_s: float | None = None
     while deadline_s is None or monotonic() < deadline_s:
@@ -288,13 +292,13 @@ def _wait(program: int, events: _Events, ended: Ended, patient: bool) -> None:
             if signal.SIGTERM in numbers:
                 deadline_s = min(deadline_s or float("inf"), monotonic() + TERM_S)
             _kill_group(program, signal.SIGTERM)
-        if not _collect(ended):
+        if not _collect(exits):
             return
-        if program in ended and deadline_s is None and not patient and not _has_mpi_daemon():
+        if program in exits and deadline_s is None and not patient and not _has_mpi_daemon():
             if not (_HAS_PRCTL and all(map(_reads_pipe, _children()))):
                 return
             deadline_s = monotonic() + READERS_S
-        if program in ended or KILL in numbers:
+        if program in exits or KILL in numbers:
             deadline_s = deadline_s or monotonic() + TERM_S
 
 
@@ -321,33 +325,33 @@ def _kill_group(program: int, number: int) -> None:
         os.killpg(program, number)
 
 
-def _collect(ended: Ended) -> bool:
-    """Reap exited children and store their statuses in `ended`. Return False if no children remain."""
+def _collect(exits: Ended) -> bool:
+    """Reap exited children and store their statuses in `exits`. Return False if no children remain."""
     try:
         while True:
             pid, status, usage = os.wait4(-1, os.WNOHANG)
             if not pid:
                 return True
-            ended[pid] = status, usage.ru_maxrss
+            exits[pid] = status, usage.ru_maxrss
     except ChildProcessError:
         return False
 
 
 def _kill_children() -> bool:
     """Kill all children, whose own children this process then adopts. Return False if no child could be killed."""
-    killed = False
+    has_killed = False
     for pid in _children():
         with suppress(ProcessLookupError, PermissionError):
             os.kill(pid, signal.SIGKILL)
-            killed = True
-    return killed
+            has_killed = True
+    return has_killed
 
 
 def _children() -> Iterator[int]:
-    own = os.getpid()
+    parent_pid = os.getpid()
     for name in filter(str.isdecimal, os.listdir("/proc")):
         with suppress(OSError), open(f"/proc/{name}/stat", "rb") as file:  # The process may have just exited.
-            if int(file.read().rpartition(b")")[2].split()[1]) == own:
+            if int(file.read().rpartition(b")")[2].split()[1]) == parent_pid:
                 yield int(name)
 
 
@@ -367,8 +371,8 @@ def _main(arguments: list[str]) -> None:
             serve(int(arguments[1]))
         return
     patient = arguments[0] == PATIENT
-    parent, program, *words = arguments[patient:]
-    code = run(int(parent), program, words, patient)
+    parent, program, *argv = arguments[patient:]
+    code = run(int(parent), program, argv, patient)
     if code < 0:
         _end_by(-code)
     sys.exit(code)

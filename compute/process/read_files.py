@@ -26,10 +26,10 @@ class ReadFiles:
     def have_changed(self) -> bool:
         return any(stamp_of(path) != stamp for path, stamp in self._stamps.copy().items())
 
-    def _note(self, event: str, about: tuple[Any, ...]) -> None:
+    def _note(self, event: str, event_args: tuple[Any, ...]) -> None:
         if len(self._stamps) >= FILES_MAX:
             return
-        name, _, flags = about
+        name, _, flags = event_args
         if isinstance(name, int) or flags & os.O_ACCMODE != os.O_RDONLY or flags & os.O_DIRECTORY:
             return
         try:

@@ -46,15 +46,15 @@ class Resources(NamedTuple):
         """Return how many GPUs each rank has to itself in a pool with this number of ranks."""
         return len(self.gpus) * self.hosts // ranks
 
-    def gpus_of(self, taken: tuple[int, ...], ranks: int) -> tuple[str, ...]:
-        """Return the GPUs for a process that occupies the ranks `taken`, in a pool with `ranks` ranks.
+    def gpus_of(self, occupied: tuple[int, ...], ranks: int) -> tuple[str, ...]:
+        """Return the GPUs for a process that occupies the ranks `occupied`, in a pool with `ranks` ranks.
 
         If there are more ranks than GPUs, several ranks share one GPU.
         """
-        each = self.gpus_each(ranks)
-        if not each:
-            return tuple(self.gpus[rank * len(self.gpus) // ranks] for rank in taken[:1] if self.gpus)
-        return tuple(gpu for rank in taken for gpu in self.gpus[rank * each : (rank + 1) * each])
+        per_rank = self.gpus_each(ranks)
+        if not per_rank:
+            return tuple(self.gpus[rank * len(self.gpus) // ranks] for rank in occupied[:1] if self.gpus)
+        return tuple(gpu for rank in occupied for gpu in self.gpus[rank * per_rank : (rank + 1) * per_rank])
 
     def room(self, ranks: int) -> Room:
         """Return the resources of the largest job that a pool with this number of ranks can run."""
@@ -64,9 +64,9 @@ class Resources(NamedTuple):
 def gpus_of(environment: Mapping[str, str]) -> tuple[str, tuple[str, ...]]:
     """Return the name of the environment variable that selects GPUs, and the ids of the available GPUs."""
     for variable in GPU_VARIABLES:
-        if (given := environment.get(variable, environment.get(OF_FIRST_HOST + variable))) is not None:
-            text = given.strip()
-            return variable, () if text in NO_GPUS else tuple(each.strip() for each in text.split(","))
+        if (value := environment.get(variable, environment.get(OF_FIRST_HOST + variable))) is not None:
+            text = value.strip()
+            return variable, () if text in NO_GPUS else tuple(gpu.strip() for gpu in text.split(","))
     count = environment.get("SLURM_GPUS_ON_NODE", "")
     return GPU_VARIABLES[0], tuple(map(str, range(int(count)))) if count.isdecimal() else ()
 
@@ -77,9 +77,9 @@ def gpus_of_mpi_process(environment: Mapping[str, str]) -> dict[str, str]:
     The result is empty if there are no GPUs, or if the launcher does not provide the process's local rank.
     """
     variable, gpus = gpus_of(environment)
-    if not gpus or (place := _place_of(environment)) is None:
+    if not gpus or (position := _place_of(environment)) is None:
         return {}
-    rank, ranks = place
+    rank, ranks = position
     return {variable: ",".join(Resources(1, 1, gpus).gpus_of((rank,), ranks))}
 
 
@@ -99,18 +99,18 @@ def _place_of(environment: Mapping[str, str]) -> tuple[int, int] | None:
 
 def memory_of(environment: Mapping[str, str], root: Path = ROOT) -> int:
     """Return how many bytes of memory this process may use. `root` is the directory that contains proc and sys."""
-    found = [os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")]
-    for folder in cgroups_of("memory", root):
+    limits = [os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")]
+    for directory in cgroups_of("memory", root):
         for name in MEMORY_FILES:
             with suppress(OSError, ValueError):  # The file does not exist, or it contains "max".
-                found.append(int((folder / name).read_text()))
-    for each, count in SLURM_MEMORY:
-        slurm_mb = environment.get(each, "")
-        times = environment.get(count, "") if count else "1"
+                limits.append(int((directory / name).read_text()))
+    for variable, count_variable in SLURM_MEMORY:
+        slurm_mb = environment.get(variable, "")
+        times = environment.get(count_variable, "") if count_variable else "1"
         # Slurm uses 0 to mean all of the machine's memory, so 0 is not a limit.
         if slurm_mb.isdecimal() and times.isdecimal() and int(slurm_mb) * int(times):
-            found.append((int(slurm_mb) << 20) * int(times))
-    return min(found)
+            limits.append((int(slurm_mb) << 20) * int(times))
+    return min(limits)
 
 
 def cores_of(root: Path = ROOT) -> int:
@@ -118,16 +118,16 @@ def cores_of(root: Path = ROOT) -> int:
 
     CPU quotas are taken into account, because a container that is limited to half a core may still see all cores.
     """
-    found = [float(system.cores())]
-    for folder in cgroups_of("cpu", root):
+    limits = [float(system.cores())]
+    for directory in cgroups_of("cpu", root):
         with suppress(OSError, ValueError):  # In cgroups version 2, the file contains "50000 100000" or "max 100000".
-            quota, period = (folder / "cpu.max").read_text().split()
-            found.append(int(quota) / int(period))
+            quota, period = (directory / "cpu.max").read_text().split()
+            limits.append(int(quota) / int(period))
         with suppress(OSError, ValueError):
-            quota_us = int((folder / "cpu.cfs_quota_us").read_text())
+            quota_us = int((directory / "cpu.cfs_quota_us").read_text())
             if quota_us > 0:  # -1 means no limit.
-                found.append(quota_us / int((folder / "cpu.cfs_period_us").read_text()))
-    return max(1, math.floor(min(found)))
+                limits.append(quota_us / int((directory / "cpu.cfs_period_us").read_text()))
+    return max(1, math.floor(min(limits)))
 
 
 def cgroups_of(controller: str, root: Path) -> Iterator[Path]:
@@ -138,8 +138,8 @@ def cgroups_of(controller: str, root: Path) -> Iterator[Path]:
             if controllers and controller not in controllers.split(","):
                 continue
             mounted = root / "sys/fs/cgroup" / (controller if controllers else "")
-            folder = mounted / path.lstrip("/")
-            for each in (folder, *folder.parents):
-                yield each
-                if each == mounted:
+            directory = mounted / path.lstrip("/")
+            for ancestor in (directory, *directory.parents):
+                yield ancestor
+                if ancestor == mounted:
                     break

@@ -27,14 +27,14 @@ class Runner:
     """A process that runs one command at a time. Closing it kills the running command and its descendants."""
 
     def __init__(self) -> None:
-        self._socket, theirs = socket.socketpair()
+        self._socket, child_socket = socket.socketpair()
         self._socket.setblocking(True)  # A task may have called `socket.setdefaulttimeout`.
-        theirs.setblocking(True)
+        child_socket.setblocking(True)
         self._cpu_us = 0  # The CPU time of the commands so far.
-        words = [sys.executable, "-I", "-S", program_runner.__file__, program_runner.SERVE, str(os.getpid())]
-        with theirs:
+        argv = [sys.executable, "-I", "-S", program_runner.__file__, program_runner.SERVE, str(os.getpid())]
+        with child_socket:
             self._process = subprocess.Popen(
-                words, stdin=theirs.fileno(), stdout=subprocess.DEVNULL, cwd="/", start_new_session=True
+                argv, stdin=child_socket.fileno(), stdout=subprocess.DEVNULL, cwd="/", start_new_session=True
             )
 
     @property
@@ -49,7 +49,7 @@ class Runner:
         return bool(poll.poll(0))
 
     def start(
-        self, program: str, words: list[str], cwd: str, environment: Mapping[str, str], umask: int | None,
+        self, program: str, argv: list[str], cwd: str, environment: Mapping[str, str], umask: int | None,
         hiding: program_runner.Hiding | None = None,
     ) -> tuple[int, int]:  # fmt: skip
         """Start a command, and return the descriptors of its stdout and stderr, which the caller must close."""
@@ -57,20 +57,21 @@ class Runner:
             os.umask(umask := os.umask(0o077))
         encoded = dict(zip(map(_encode, environment), map(_encode, environment.values()), strict=True))
         data = marshal.dumps((
-            os.fsencode(program), [*map(os.fsencode, words)], encoded, os.fsencode(cwd), umask, system.affinity(),
+            os.fsencode(program), [*map(os.fsencode, argv)], encoded, os.fsencode(cwd), umask, system.affinity(),
             hiding,
         ))  # fmt: skip
-        (stdout, its_stdout), (stderr, its_stderr) = os.pipe(), os.pipe()
+
+        (stdout, child_stdout), (stderr, child_stderr) = os.pipe(), os.pipe()
         meter.runs_command(self._process.pid, self._cpu_us)
         try:
             with suppress(ConnectionError):  # `finish` reports how the runner died.
                 message = ORDER.pack(0, len(data)) + data
-                sent = socket.send_fds(self._socket, [message], [its_stdout, its_stderr])
+                sent = socket.send_fds(self._socket, [message], [child_stdout, child_stderr])
                 if sent < len(message):
                     self._socket.sendall(message[sent:])
         finally:
-            os.close(its_stdout)
-            os.close(its_stderr)
+            os.close(child_stdout)
+            os.close(child_stderr)
         return stdout, stderr
 
     def send_signal(self, number: int) -> None:

@@ -65,18 +65,18 @@ def take_stacks(files: Mapping[int, Path]) -> dict[int, str]:
 
     The last stack trace belongs to the thread that received the signal.
     """
-    found = {}
+    by_rank = {}
     for rank, file in files.items():
         with suppress(FileNotFoundError):
             if stacks := _STACK.findall(file.read_text(errors="replace")):
                 stack, handled_error = stacks[-1]
-                found[rank] = _of_task(stack) + handled_error
+                by_rank[rank] = _of_task(stack) + handled_error
             file.unlink()
-    return found
+    return by_rank
 
 
 def _of_task(stack: str) -> str:
     """Return the part of a stack that belongs to the task, without Penstock's calling frames."""
     lines = [line for line in stack.rstrip("\n").split("\n") if not line.startswith(_MPI_WRAPPERS)]
-    end = next((place for place, line in enumerate(lines) if line.startswith(_CALLERS)), len(lines))
+    end = next((index for index, line in enumerate(lines) if line.startswith(_CALLERS)), len(lines))
     return "\n".join(lines[:end] or lines) + "\n"

@@ -27,15 +27,15 @@ WARNINGS = (signal.SIGINT, signal.SIGUSR1, signal.SIGUSR2, signal.SIGURG)
 Handler = Callable[[int, FrameType | None], None]
 
 
-def prepare_process(stack_file: Path, notice: Handler, note: Handler, parent: int | None = None) -> None:
+def prepare_process(stack_file: Path, on_notice: Handler, on_signal: Handler, parent: int | None = None) -> None:
     """Set up an MPI rank or a worker process.
 
     The process exits with its parent, and its subprocesses exit with it. It prints whole lines, and keeps freed memory.
     It ignores Ctrl-C and the signals of batch systems, because the supervisor also receives them and shuts this process
-    down cleanly. The handler `note` learns of these signals.
+    down cleanly. The handler `on_signal` learns of these signals.
 
     If the process crashes with a signal such as SIGSEGV, or receives STACK_SIGNAL, it dumps its Python stack to
-    `stack_file`. STACK_SIGNAL is then passed on to the handler `notice`.
+    `stack_file`. STACK_SIGNAL is then passed on to the handler `on_notice`.
     """
     system.die_with_parent(parent)
     if os.getpgrp() == os.getpid():
@@ -45,32 +45,32 @@ def prepare_process(stack_file: Path, notice: Handler, note: Handler, parent: in
 
     def handle_notice(number: int, frame: FrameType | None) -> None:
         write_handled_error(file, sys.exception())
-        notice(number, frame)
+        on_notice(number, frame)
 
     signal.signal(system.STACK_SIGNAL, handle_notice)
     faulthandler.register(system.STACK_SIGNAL, file, all_threads=False, chain=True)
     signal.siginterrupt(system.STACK_SIGNAL, True)  # Otherwise a blocking system call would just continue.
     print_whole_lines()
     keep_freed_memory()
-    _ignore_notices(note)
+    _ignore_notices(on_signal)
 
 
-def _ignore_notices(note: Handler) -> None:
+def _ignore_notices(on_signal: Handler) -> None:
     """Ignore SIGINT, SIGTERM and the signals of Slurm's `--signal` option, which Slurm sends to all processes of a job.
 
-    A task's subprocesses must still react to these signals. So this installs the handler `note` instead of SIG_IGN,
+    A task's subprocesses must still react to these signals. So this installs `on_signal` instead of SIG_IGN,
     because a handler is not inherited across exec, and it restores the default in forked children. The signals are
     blocked during a fork, because the handler could otherwise swallow a signal that is meant for the new process.
     """
 
     def in_child() -> None:
         for number in NOTICES:
-            if signal.getsignal(number) is note:  # The task may have installed its own handler.
+            if signal.getsignal(number) is on_signal:  # The task may have installed its own handler.
                 signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, NOTICES)
 
     for number in NOTICES:
-        signal.signal(number, note)
+        signal.signal(number, on_signal)
     os.register_at_fork(
         before=lambda: signal.pthread_sigmask(signal.SIG_BLOCK, NOTICES),
         after_in_parent=lambda: signal.pthread_sigmask(signal.SIG_UNBLOCK, NOTICES),

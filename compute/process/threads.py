@@ -22,13 +22,13 @@ def computing_with(threads: int) -> Iterator[None]:
         from threadpoolctl import threadpool_limits  # Imported late to keep startup fast.
     except ImportError:  # Without threadpoolctl, libraries that are already loaded keep their thread count.
         threadpool_limits = None
-    before = {name: os.environ.get(name) for name in THREAD_VARIABLES}
+    old_values = {name: os.environ.get(name) for name in THREAD_VARIABLES}
     os.environ.update(dict.fromkeys(THREAD_VARIABLES, str(threads)))
     try:
         with nullcontext() if threadpool_limits is None else threadpool_limits(threads):
             yield
     finally:
-        for name, value in before.items():
+        for name, value in old_values.items():
             os.environ.pop(name, None)
             if value is not None:
                 os.environ[name] = value

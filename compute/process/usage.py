@@ -31,16 +31,17 @@ class UsageMeter:
 
     def look(self, key: int, pids: Iterable[int]) -> Usage:
         cpu_ns = size = 0
-        for more_ns, more_bytes in map(system.cpu_and_memory, system.with_descendants(pids)):
-            cpu_ns = cpu_ns + more_ns
-            size = size + more_bytes
+        for process_ns, process_bytes in map(system.cpu_and_memory, system.with_descendants(pids)):
+            cpu_ns = cpu_ns + process_ns
+            size = size + process_bytes
         if not size:
             self._seen.pop(key, None)
             return Usage()
+
         now_ns = time.monotonic_ns()
         before_ns, before_cpu_ns = self._seen.get(key, (now_ns, cpu_ns))
         self._seen[key] = now_ns, cpu_ns
-        took_ns = now_ns - before_ns
+        elapsed_ns = now_ns - before_ns
         # The total CPU time can decrease when a process is replaced.
-        percent = max(0, 100 * (cpu_ns - before_cpu_ns) // took_ns) if took_ns else None
+        percent = max(0, 100 * (cpu_ns - before_cpu_ns) // elapsed_ns) if elapsed_ns else None
         return Usage(percent, size)

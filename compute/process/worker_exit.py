@@ -50,8 +50,8 @@ class OwnHandlers:
         atexit._clear()
         if (util := sys.modules.get("multiprocessing.util")) is not None:
             self._register(util._run_finalizers)
-        for each in self._handlers:
-            self._register(each)
+        for handler in self._handlers:
+            self._register(handler)
         atexit._run_exitfuncs()
 
 
@@ -77,19 +77,22 @@ def stop_idle_executors() -> None:
 def _busy_managers(module: str) -> list[Any]:
     """Return the threads that manage the executors of this module that have unfinished calls."""
     managers = [*getattr(sys.modules.get(module), "_threads_wakeups", ())]
-    return [each for each in managers if each.is_alive() and each.pending_work_items]
+    return [manager for manager in managers if manager.is_alive() and manager.pending_work_items]
 
 
 def close_files() -> None:
     """Close the files that are open for writing, as the end of Python would. Errors are printed."""
-    if not any(os.path.isfile(it) for it in system.descriptors() if it > 2):
+    if not any(os.path.isfile(descriptor) for descriptor in system.descriptors() if descriptor > 2):
         return
     objects = gc.get_objects()
     hdf5 = getattr(sys.modules.get("h5py"), "File", None)
     kinds = {kind for kind in {*map(type, objects)} if kind is hdf5 or issubclass(kind, io.IOBase)} - {io.FileIO}
     # A wrapper must be closed before the file to which it writes.
     order: dict[type, int] = {io.TextIOWrapper: 0, io.BufferedWriter: 2, io.BufferedRandom: 2}
-    for file in sorted((it for it in objects if type(it) in kinds), key=lambda it: order.get(type(it), 1)):
+    for file in sorted(
+        (candidate for candidate in objects if type(candidate) in kinds),
+        key=lambda candidate: order.get(type(candidate), 1),
+    ):
         try:
             with suppress(AttributeError, ValueError):  # The file is closed or detached, or has no descriptor.
                 if type(file) is hdf5 or (file.writable() and file.fileno() > 2 and os.path.isfile(file.fileno())):
@@ -102,12 +105,14 @@ def _register(function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any
     caller = sys._getframe(1)
     name = caller.f_globals.get("__name__", "")
     path = caller.f_globals.get("__file__") or ""
-    is_import = any(it.f_code.co_filename.startswith("<frozen importlib") for it, _ in traceback.walk_stack(caller))
+    is_import = any(
+        frame.f_code.co_filename.startswith("<frozen importlib") for frame, _ in traceback.walk_stack(caller)
+    )
     if not is_import and (name == "__main__" or is_own(name, path, "")):
         own_handlers._handlers.append(partial(function, *args, **kwargs))
     return own_handlers._register(function, *args, **kwargs)
 
 
 def _unregister(function: Callable[..., Any], /) -> None:
-    own_handlers._handlers = [each for each in own_handlers._handlers if each.func != function]
+    own_handlers._handlers = [handler for handler in own_handlers._handlers if handler.func != function]
     own_handlers._unregister(function)

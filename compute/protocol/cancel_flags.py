@@ -33,12 +33,12 @@ class CancelFlags:
         path.write_bytes(bytes(_WARNING_AT + _WARNING.size))
         return cls(path)
 
-    def add(self, batch: int, place: int) -> None:
+    def add(self, batch: int, index: int) -> None:
         """Mark a job as cancelled."""
         # When the file is full, the oldest entry is overwritten. Its job then misses the cancellation, and may run
         # until it is killed.
-        at = self._written % ENTRIES_MAX
-        _ENTRY.pack_into(self._map, _COUNT.size + at * _ENTRY.size, batch, place)
+        slot = self._written % ENTRIES_MAX
+        _ENTRY.pack_into(self._map, _COUNT.size + slot * _ENTRY.size, batch, index)
         self._written += 1
         # Write the number of entries last, so that readers never see a half-written entry.
         _COUNT.pack_into(self._map, 0, min(self._written, ENTRIES_MAX))
@@ -64,17 +64,17 @@ class CancelFlags:
     def empty(self) -> bool:
         return not _COUNT.unpack_from(self._map)[0]
 
-    def holds(self, batch: int, place: int) -> bool:
+    def holds(self, batch: int, index: int) -> bool:
         """Return whether this job is marked as cancelled."""
         (count,) = _COUNT.unpack_from(self._map)
         if not count:
             return False
-        entry = _ENTRY.pack(batch, place)
+        entry = _ENTRY.pack(batch, index)
         end = _COUNT.size + count * _ENTRY.size
-        at = self._map.find(entry, _COUNT.size, end)
-        while at >= 0 and (at - _COUNT.size) % _ENTRY.size:  # Skip matches that straddle two entries.
-            at = self._map.find(entry, at + 1, end)
-        return at >= 0
+        offset = self._map.find(entry, _COUNT.size, end)
+        while offset >= 0 and (offset - _COUNT.size) % _ENTRY.size:  # Skip matches that straddle two entries.
+            offset = self._map.find(entry, offset + 1, end)
+        return offset >= 0
 
     def announce_stop(self, deadline_s: float) -> None:
         # `pack_into` would first write zeros, which a reader could see.

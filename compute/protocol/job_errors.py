@@ -27,7 +27,7 @@ LOG_FILE = "PENSTOCK_NODE_LOG"  # This variable names the file that has the outp
 Stacks = Mapping[int, str]  # Python stack traces by rank. See process/stacks.py.
 
 # The directories of Penstock's code that calls tasks.
-_CALLERS = {Path(__file__).parents[1] / folder for folder in ("rank", "tasks", "calls", "loading", "debugging")}
+_CALLERS = {Path(__file__).parents[1] / directory for directory in ("rank", "tasks", "calls", "loading", "debugging")}
 # asyncio is included because its event loop calls coroutines.
 _OWN_CODE = _CALLERS | {Path(os.__file__).with_name("asyncio")}
 
@@ -38,10 +38,11 @@ def pack_exception(error: BaseException, rank: int) -> bytes:
         return _pack_command(error, rank)
     trace = trace_of_user(error)
     # An error from Penstock's own checks needs no traceback, because no user code is involved.
-    tells = trace is not None or error.__cause__ is not None or error.__context__ is not None
-    text = "".join(traceback.format_exception(type(error), error, trace)) if tells else ""
-    words = words_of(error)
-    message = words if isinstance(error, PenstockError) or words else repr(error)
+    has_traceback = trace is not None or error.__cause__ is not None or error.__context__ is not None
+    text = "".join(traceback.format_exception(type(error), error, trace)) if has_traceback else ""
+
+    description = words_of(error)
+    message = description if isinstance(error, PenstockError) or description else repr(error)
     if isinstance(error, ModuleNotFoundError):
         message += f"; {missing_module_hint()}"
     return pack_error(type(error).__name__, message, rank, text, arguments_of(error), pickle_of(error))
@@ -60,8 +61,8 @@ def trace_of_user(error: BaseException) -> TracebackType | None:
 def is_of_inner_call(error: BaseException) -> bool:
     """Return whether Penstock has raised this exception in a call that the user's code has made."""
     frames = traceback.walk_tb(trace_of_user(error))
-    is_own = [frame.f_globals.get("__name__", "").startswith("penstock.") for frame, _ in frames]
-    return not all(is_own) and is_own[-1]
+    is_in_penstock = [frame.f_globals.get("__name__", "").startswith("penstock.") for frame, _ in frames]
+    return not all(is_in_penstock) and is_in_penstock[-1]
 
 
 def _pack_command(error: CommandFailed, rank: int) -> bytes:
@@ -130,8 +131,8 @@ def with_killed_ranks(error: bytes, stacks: Stacks) -> bytes:
     return pack(fitted(fields | {"traceback": with_stacks(text, stacks)}))
 
 
-def worker_died(how: str, rank: int | None, stacks: Stacks = MappingProxyType({})) -> bytes:
-    message = f"the process that ran this job on {socket.gethostname()} {how}"
+def worker_died(ending: str, rank: int | None, stacks: Stacks = MappingProxyType({})) -> bytes:
+    message = f"the process that ran this job on {socket.gethostname()} {ending}"
     return pack_error("WorkerDied", message, rank, with_stacks(f"WorkerDied: {message}\n", stacks))
 
 
@@ -146,8 +147,8 @@ def stack_of(frames: Iterable[tuple[FrameType, int]]) -> str:
     `frames` yields (frame, line number), most recent call first.
     """
     codes = ((frame.f_code, line) for frame, line in frames)
-    own = takewhile(lambda each: Path(each[0].co_filename).parent not in _CALLERS, codes)
-    return "".join(f'  File "{code.co_filename}", line {line} in {code.co_name}\n' for code, line in own)
+    task_frames = takewhile(lambda entry: Path(entry[0].co_filename).parent not in _CALLERS, codes)
+    return "".join(f'  File "{code.co_filename}", line {line} in {code.co_name}\n' for code, line in task_frames)
 
 
 def with_stacks(text: str, stacks: Stacks) -> str:
@@ -155,8 +156,8 @@ def with_stacks(text: str, stacks: Stacks) -> str:
     return text + "".join(f"Rank {rank} was here (latest call first):\n{stack}" for rank, stack in stacks.items())
 
 
-def job_cancelled(place: int, rank: int) -> Fault:
-    return Fault(place, pack_error("JobCancelled", "the job was cancelled", rank), is_cancelled=True)
+def job_cancelled(index: int, rank: int) -> Fault:
+    return Fault(index, pack_error("JobCancelled", "the job was cancelled", rank), is_cancelled=True)
 
 
 def how_it_ended(status: int) -> str:

@@ -67,15 +67,15 @@ class RunningSlots:
     def mark(self, rank: int, batch: int, first: int, size: int) -> None:
         _MARK.pack_into(self._map, rank * _SLOT_BYTES, batch, first, size, time.monotonic_ns())
 
-    def may_begin(self, rank: int, chunk: int, place: int) -> bool:
+    def may_begin(self, rank: int, chunk: int, index: int) -> bool:
         """Return whether this job may start, that is, the supervisor has not reclaimed it. Call `mark` first."""
-        stopped, before, last = _STOP.unpack_from(self._map, rank * _SLOT_BYTES + _STOP_AT)
-        return bool(chunk > last or chunk < stopped or (chunk == stopped and place < before))
+        stop_chunk, stop_index, last_chunk = _STOP.unpack_from(self._map, rank * _SLOT_BYTES + _STOP_AT)
+        return bool(chunk > last_chunk or chunk < stop_chunk or (chunk == stop_chunk and index < stop_index))
 
     def is_doomed(self, rank: int, pid: int) -> bool:
         """Return whether the supervisor is about to kill this process for what it is running now."""
-        doomed, started_ns = _DOOMED.unpack_from(self._map, rank * _SLOT_BYTES + _DOOMED_AT)
-        return doomed == pid and started_ns in (0, self._look(rank).started_ns)
+        doomed_pid, started_ns = _DOOMED.unpack_from(self._map, rank * _SLOT_BYTES + _DOOMED_AT)
+        return doomed_pid == pid and started_ns in (0, self._look(rank).started_ns)
 
     def publish(self, rank: int, used: Used) -> None:
         """Note what the running job has used so far, in case it never reports its end."""
@@ -87,8 +87,8 @@ class RunningSlots:
     def read(self, rank: int) -> Running | None:
         running = self._look(rank)
         # Read until the value is stable, because the process may be writing.
-        while running != (again := self._look(rank)):
-            running = again
+        while running != (reread := self._look(rank)):
+            running = reread
         # The start time is written last. If it is missing, the process was interrupted in the middle of writing.
         return running if running.batch and running.started_ns else None
 
@@ -113,13 +113,13 @@ class RunningSlots:
         """
         _MARK.pack_into(self._map, rank * _SLOT_BYTES, 0, 0, 0, 0)
 
-    def stop_before(self, rank: int, chunk: int, place: int, last: int) -> Running | None:
+    def stop_before(self, rank: int, chunk: int, index: int, last_chunk: int) -> Running | None:
         """Tell a worker process to skip some of the jobs that it holds, and return what it is running.
 
-        It skips the jobs from index `place` of `chunk` onwards, and all later chunks up to the number `last`. If it is
-        already running a job at or past `place`, it stops after that job.
+        It skips the jobs from `index` of `chunk` onwards, and all later chunks up to the number `last_chunk`. If it is
+        already running a job at or past `index`, it stops after that job.
         """
-        _STOP.pack_into(self._map, rank * _SLOT_BYTES + _STOP_AT, chunk, place, last)
+        _STOP.pack_into(self._map, rank * _SLOT_BYTES + _STOP_AT, chunk, index, last_chunk)
         time.sleep(SETTLE_S)
         return self.read(rank)
 

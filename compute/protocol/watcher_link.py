@@ -119,11 +119,11 @@ class Link:
             self._context.destroy(0)
             raise
         # ZeroMQ's descriptor signals only once for new messages, and a `send` can swallow that signal. `send` then
-        # sets `_more` to wake the event loop.
+        # sets `_wakeup` to wake the event loop.
         self._more = Wakeup()
         self._fds = (int(self._socket.get(zmq.FD)), self._more.fd)
-        for each in self._fds:
-            selector.register(each, EVENT_READ, self.receive)
+        for descriptor in self._fds:
+            selector.register(descriptor, EVENT_READ, self.receive)
 
     def send(self, *parts: bytes) -> None:
         self._socket.send_multipart(parts, zmq.NOBLOCK)
@@ -144,8 +144,8 @@ class Link:
 
     def close(self) -> None:
         """Close the socket, waiting briefly until all messages are sent."""
-        for each in self._fds:
-            self._selector.unregister(each)
+        for descriptor in self._fds:
+            self._selector.unregister(descriptor)
         self._more.close()
         self._socket.close()
         self._context.term()

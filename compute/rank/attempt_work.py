@@ -46,7 +46,7 @@ class AttemptWork:
         """Whether a thread or a call in a pool is unfinished. Neither can be stopped on its own."""
         if self._calls or any(thread.is_alive() for thread in self._threads):
             return True
-        return any(_is_pending(each()) for each in [*self._results])
+        return any(_is_pending(reference()) for reference in [*self._results])
 
     @property
     def has_dead_handles(self) -> bool:
@@ -65,10 +65,10 @@ class AttemptWork:
             child, (pid, ticks) = self._children.popitem()
             if started_ticks(pid) == ticks:
                 self._kill(child, pid)
-        for each in self.killed:
-            if isinstance(each, BaseProcess):
+        for handle in self.killed:
+            if isinstance(handle, BaseProcess):
                 with suppress(ValueError):  # The task has closed the handle.
-                    each.is_alive()  # `multiprocessing` keeps the handle until it has seen the exit.
+                    handle.is_alive()  # `multiprocessing` keeps the handle until it has seen the exit.
 
     def _kill(self, handle: subprocess.Popen[Any] | BaseProcess, pid: int) -> None:
         with suppress(*GONE):
@@ -99,13 +99,13 @@ def _watch() -> None:
     def create_process(self: subprocess.Popen[Any], /, *args: Any, **kwargs: Any) -> None:
         create(self, *args, **kwargs)
         if (work := _current.get()) is not None:
-            work._processes = [*(each for each in work._processes if each.returncode is None), self]
+            work._processes = [*(process for process in work._processes if process.returncode is None), self]
 
     @wraps(start)
     def start_thread(self: threading.Thread) -> None:
         start(self)
         if (work := _current.get()) is not None and not self.name.startswith(_OWN_THREADS):
-            work._threads = [*(each for each in work._threads if each.is_alive()), self]
+            work._threads = [*(thread for thread in work._threads if thread.is_alive()), self]
 
     @wraps(launch)
     def start_child(self: BaseProcess) -> None:
@@ -137,8 +137,8 @@ def _watch_process_pools() -> None:
 
 
 @cache
-def _watch_calls(kind: Any) -> None:
-    submit = kind.submit
+def _watch_calls(executor_class: Any) -> None:
+    submit = executor_class.submit
 
     @wraps(submit)
     def submit_call(self: object, /, *args: Any, **kwargs: Any) -> Any:
@@ -151,7 +151,7 @@ def _watch_calls(kind: Any) -> None:
         future.add_done_callback(work._calls.discard)
         return future
 
-    kind.submit = submit_call
+    executor_class.submit = submit_call
 
 
 def _shares_objects(executor: object) -> bool:
@@ -161,8 +161,8 @@ def _shares_objects(executor: object) -> bool:
 
 
 @cache
-def _watch_results(kind: Any) -> None:
-    create = kind.__init__
+def _watch_results(result_class: Any) -> None:
+    create = result_class.__init__
 
     @wraps(create)
     def create_result(self: object, /, *args: Any, **kwargs: Any) -> None:
@@ -170,7 +170,7 @@ def _watch_results(kind: Any) -> None:
         if (work := _current.get()) is not None:
             work._results.add(ref(self, work._results.discard))
 
-    kind.__init__ = create_result
+    result_class.__init__ = create_result
 
 
 def _is_pending(result: Any) -> bool:

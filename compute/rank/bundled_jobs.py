@@ -26,11 +26,11 @@ from .shown_logs import prepare_logging
 
 
 class BundledJobs:
-    """Loads a code bundle into this worker process. `own` is the import finder for the pool's own code."""
+    """Loads a code bundle into this worker process. `pool_finder` is the import finder for the pool's own code."""
 
-    def __init__(self, settings: PoolSettings, own: FrozenModules | None) -> None:
+    def __init__(self, settings: PoolSettings, pool_finder: FrozenModules | None) -> None:
         self._settings = settings
-        self._own = own
+        self._own = pool_finder
         self._digest = ""
         self._programs: set[str] = set()
         # Tracks the files that jobs read. It stays None if the bundle belongs to a single submitting program.
@@ -100,6 +100,7 @@ class BundledJobs:
                 f"the pool cannot read the bundle of this job: {error}",
                 f"give the pool the right pull:{reference.queue}, or submit the job again to the pool's queue",
             ) from error
+
         cache = self._settings.cache_of(reference.digest)
         tree = enter(bundle, cache, self._own)
         count = len({path for path, _ in (*bundle.modules.values(), *bundle.files)})
@@ -107,6 +108,7 @@ class BundledJobs:
         self._read = None if bundle.only_for else ReadFiles([self._settings.folder])
         programs.entered = Entered(reference.digest, bundle, cache, keep_state)
         self._digest = reference.digest
+
         if self._settings.module and not bundle.is_isolated:
             try:  # Import the pool's tasks, because jobs may rely on what they set up, such as Django.
                 self._settings.load_tasks()

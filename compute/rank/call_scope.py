@@ -81,12 +81,14 @@ class CallScope:
             self._recorded = self._recorded or recorded_call(self.first)
             if self._recorded is not None:
                 self._recorded.begin(call.function, call.inputs, call.package)
+
         if self._loader.is_pickled:
             self._unseeded = programs.watch_draws(running, call.function)
             if ranks is None:
                 self._watched = copied_generators.watch(call.function, programs.latest)
             else:
                 warn_of_communicators(running, ranks.comm, call.function, call.inputs)
+
         self._call = call
         self._has_begun = True
         if ranks is None:
@@ -168,15 +170,15 @@ class CallScope:
 
     def _finish_record(self, call: LoadedCall) -> None:
         running = self._running
-        recorded = self._recorded
+        recorder = self._recorded
         if self._watched and running.origin.pool_directory:
             copied_generators.warn(running, self._watched, programs.latest)
-        drawn = self._unseeded() if self._unseeded else []
-        if recorded is not None:
-            recorded.note_draws(drawn)
+        draws = self._unseeded() if self._unseeded else []
+        if recorder is not None:
+            recorder.note_draws(draws)
             if self._ranks is not None:
-                recorded.share(self._ranks.share, call.is_batch)
-            self._record = recorded.finish()
+                recorder.share(self._ranks.share, call.is_batch)
+            self._record = recorder.finish()
 
     def pack_result(self) -> bytes | Callable[[], bytes]:
         """Return the packed result, or else a function that first makes the necessary requests to the broker.
@@ -197,7 +199,7 @@ class CallScope:
         return sendable(data, self._running.origin, self._running.metadata[0])
 
     def pack_outcomes(
-        self, task: str, places: Sequence[int], fault: Callable[[int, BaseException], Fault]
+        self, task: str, indexes: Sequence[int], make_fault: Callable[[int, BaseException], Fault]
     ) -> list[bytes | Fault]:
         """Store the record, and pack the results of a batch. An exception in the results fails its own job.
 
@@ -206,28 +208,37 @@ class CallScope:
         call = self._call
         running = self._running
         origin = self._running.origin
-        answers = check_batch(task if call.package else call.name, self.value, len(places))
+        results = check_batch(task if call.package else call.name, self.value, len(indexes))
+
         self._store_record()
         zone_count = lost_zones.count
         needs_encoder = call.encoder.is_pickled or call.encoder.marks_classes
-        if not (needs_encoder or any(issubclass(it, BaseException | InPieces) for it in {*map(type, answers)})):
-            packed = pack_small(answers)
+        if not (
+            needs_encoder
+            or any(issubclass(result_type, BaseException | InPieces) for result_type in {*map(type, results)})
+        ):
+            packed = pack_small(results)
             if packed and max(map(len, packed)) <= min(origin.inline_max, origin.result_max):
                 if lost_zones.count != zone_count:
                     call.encoder.warn_of_zones(zone_count, call.function)
                 return [*packed]
+
         outcomes: list[bytes | Fault] = []
-        for index, (place, answer) in enumerate(zip(places, answers, strict=True)):
+        for index, (job_index, result) in enumerate(zip(indexes, results, strict=True)):
             try:
-                if isinstance(answer, BaseException):
-                    raise self._failure(call, answer, index, Running(origin, running.metadata[index : index + 1]))
-                outcomes.append(sendable(call.encoder.pack(answer, self._record), origin, running.metadata[index]))
+                if isinstance(result, BaseException):
+                    raise self._failure(call, result, index, Running(origin, running.metadata[index : index + 1]))
+                outcomes.append(sendable(call.encoder.pack(result, self._record), origin, running.metadata[index]))
             except BaseException as error:
-                outcomes.append(fault(place, error))
+                outcomes.append(make_fault(job_index, error))
+
         if lost_zones.count != zone_count:
             call.encoder.warn_of_zones(zone_count, call.function)
-        if len(answers) > 1 and all(isinstance(answer, BaseException) for answer in answers):
-            return [as_shared(it) if isinstance(it, Fault) and it.is_of_task else it for it in outcomes]
+        if len(results) > 1 and all(isinstance(result, BaseException) for result in results):
+            return [
+                as_shared(outcome) if isinstance(outcome, Fault) and outcome.is_of_task else outcome
+                for outcome in outcomes
+            ]
         return outcomes
 
     def _store_record(self) -> None:

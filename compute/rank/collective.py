@@ -58,10 +58,11 @@ class CollectiveMember:
         """Call the task, and send the result or the exception to the supervisor."""
         name, bodies, metadata, members = unpack(frame.payload)
         meter.start()
-        began = time.perf_counter()
+        started_s = time.perf_counter()
         comm, carrier = self._world.join(tuple(members))
         if self._world.refuses(frame, name, jobs := BatchMetadata(*metadata)):
             return
+
         results: list[bytes | None] = [None]
         faults: list[Fault] = []
         (job,) = jobs.each()
@@ -72,18 +73,19 @@ class CollectiveMember:
             # An executor shows what all ranks print, as mpiexec does.
             is_silent = comm.Get_rank() != 0 and (not pool_option(name) or without_suffix(name) == BUNDLED)
             reporter = JobReporter(self._link.reports, frame.batch, is_silent)
-            part = nullcontext() if self._tracing is None else self._tracing.member(job.headers)
+            span = nullcontext() if self._tracing is None else self._tracing.member(job.headers)
             running = Running(calling.origin, (job,), reporter, frame.first, comm=comm, task=name)
             body = _shared_body(carrier, calling.origin, job, bodies[0]) if is_stub(bodies[0]) else bodies[0]
             task = self._task_of(name, Running(calling.origin, (job,), reporter, frame.first))
-            with part, running:
+            with span, running:
                 results = [calling.call(task, body, job.headers, self._world.ranks_for(task, job)) or None]
         except BaseException as error:
             is_cancelled = self._link.reports.cancel_flags.holds(frame.batch, frame.first)
             faults = [calling.fault(frame.first, error, frame.rank, task, None if is_cancelled else job)]
+
         self._link.running = None
         self._world.failures.note(name, (job,), faults or [b""], self._world.failures.count)
-        seconds = time.perf_counter() - began
+        seconds = time.perf_counter() - started_s
         # The supervisor fills in the times, because the clocks of the ranks' hosts may differ.
         payload = pack_results(results, faults, [Run(frame.first, 1, 0, 0, ALONE, None, *meter.used())])
         self._world.end(frame._replace(kind=Kind.MEMBER_RESULT, seconds=seconds, payload=payload), bool(faults))
@@ -100,7 +102,7 @@ def _shared_body(carrier: Any, origin: JobOrigin, job: JobMetadata, stub: bytes)
         wait(carrier.Ibcast(size))
     if size[0] < 0:
         raise RuntimeError("the first rank could not read the arguments")
-    whole = body or bytearray(size[0])
+    buffer = body or bytearray(size[0])
     for start in range(0, size[0], BCAST_BYTES_MAX):
-        carrier.Bcast(memoryview(whole)[start : start + BCAST_BYTES_MAX])
-    return whole
+        carrier.Bcast(memoryview(buffer)[start : start + BCAST_BYTES_MAX])
+    return buffer

@@ -181,22 +181,23 @@ class ConcurrentRunner:
         loop = asyncio.get_running_loop()
         task = self._tasks[jobs.task]
         reporter = self._caller.reporter(frame.batch)
-        last = {*jobs.metadata.last}
+        last_offsets = {*jobs.metadata.last}
         if jobs.metadata.harmless:
             self._caller.failures.learn(jobs.metadata.harmless)
-        for place, (body, metadata) in enumerate(zip(jobs.bodies, jobs.metadata.each(), strict=True), frame.first):
-            job = _Job(task, frame, place, body, metadata, reporter, metadata.offset in last)
+
+        for index, (body, metadata) in enumerate(zip(jobs.bodies, jobs.metadata.each(), strict=True), frame.first):
+            job = _Job(task, frame, index, body, metadata, reporter, metadata.offset in last_offsets)
             self._jobs.add(loop.create_task(self._run(job), context=self._calling.hooks.context.copy()))
         self._latest = frame._replace(payload=b"")
         if not self._count(frame.size):  # This process has reached its job or memory limit.
             self._close(frame, frame.first + frame.size)
 
-    def _close(self, frame: Frame, place: int) -> None:
-        """Take no further jobs, and hand back the jobs from index `place` of this frame onwards."""
-        if (frame.chunk, place) < self._end:
-            self._end = frame.chunk, place
+    def _close(self, frame: Frame, index: int) -> None:
+        """Take no further jobs, and hand back the jobs from index `index` of this frame onwards."""
+        if (frame.chunk, index) < self._end:
+            self._end = frame.chunk, index
             asyncio.get_running_loop().remove_reader(self._stream)
-            self._caller.send_results(Frame(Kind.CLOSING, frame.chunk, frame.batch, place, rank=frame.rank))
+            self._caller.send_results(Frame(Kind.CLOSING, frame.chunk, frame.batch, index, rank=frame.rank))
 
     def _may_begin(self, job: _Job) -> bool:
         frame = job.frame
@@ -217,6 +218,7 @@ class ConcurrentRunner:
             ended = await self._measure(job) if self._may_begin(job) else None
         except Killed:
             ended = None  # The supervisor decides what becomes of the job.
+
         if self._caller.failures.doubts and self._caller.failures.end_doubts():
             self._send_doubts(Frame(Kind.DOUBTS, rank=job.frame.rank))
         self._jobs.discard(_this_task())
@@ -228,26 +230,28 @@ class ConcurrentRunner:
             asyncio.get_running_loop().call_soon(garbage.collect)
 
     async def _measure(self, job: _Job) -> _Ended:
-        began_s = perf_counter()
-        stuck = False
-        share_s = self._shares.change(1, began_s)
+        started_s = perf_counter()
+        is_stuck = False
+        share_s = self._shares.change(1, started_s)
         cpu_us = total_cpu_us()
+
         if self._caller.cancelled(job.frame.batch, job.place):
             outcome: bytes | Fault = job_cancelled(job.place, job.frame.rank)
         elif job.task.is_coroutine:
-            before = self._caller.failures.count
+            failure_count = self._caller.failures.count
             outcome = await self._await(job)
-            if before or type(outcome) is Fault:
-                self._caller.note_end(job.task.name, (job.metadata,), (outcome,), before)
+            if failure_count or type(outcome) is Fault:
+                self._caller.note_end(job.task.name, (job.metadata,), (outcome,), failure_count)
         else:
             try:
-                outcome, stuck = await self._call_in_thread(job)
+                outcome, is_stuck = await self._call_in_thread(job)
             except RuntimeError as error:  # The system cannot start another thread.
                 outcome = self._caller.fault(job.place, error, job.task, job.metadata)
+
         now_s = perf_counter()
         share_s = self._shares.change(-1, now_s) - share_s
-        cpu_us = total_cpu_us() - cpu_us if now_s - began_s >= MEASURED_S else 0
-        return _Ended(job, now_s - began_s, outcome, stuck, began_s, share_s, cpu_us)
+        cpu_us = total_cpu_us() - cpu_us if now_s - started_s >= MEASURED_S else 0
+        return _Ended(job, now_s - started_s, outcome, is_stuck, started_s, share_s, cpu_us)
 
     async def _await(self, job: _Job) -> bytes | Fault:
         key = (job.frame.batch, job.place)
@@ -278,6 +282,7 @@ class ConcurrentRunner:
             self._coroutines.pop(key, None)
             if timer is not None:
                 timer.cancel()
+
         garbage.clear_frames()
         if is_late or (coroutine.cancelling() and self._caller.cancelled(*key)):
             await self._stop_work(job, work)
@@ -305,16 +310,17 @@ class ConcurrentRunner:
             await asyncio.sleep(WORK_END_S / 10)
             work.kill_subprocesses()  # A thread may have started the next one.
         if work.is_running:
-            left = "has left a thread or a call in a process pool running"
+            problem = "has left a thread or a call in a process pool running"
             loop.set_default_executor(ThreadPoolExecutor())  # The other jobs must not wait for the stuck threads.
         elif work.has_dead_handles:
-            left = "had started a subprocess that is still in use, and that was killed with it"
+            problem = "had started a subprocess that is still in use, and that was killed with it"
         else:
             return
+
         self._close(self._latest, self._latest.first + self._latest.size)
         if not self.is_spoiled:
             with unlogged():
-                log.warning("a stopped job of %s %s, so its worker is replaced", job.task.name, left)
+                log.warning("a stopped job of %s %s, so its worker is replaced", job.task.name, problem)
         self.is_spoiled = True
 
     async def _call_in_thread(self, job: _Job) -> tuple[bytes | Fault, bool]:
@@ -323,26 +329,27 @@ class ConcurrentRunner:
         loop = asyncio.get_running_loop()
         if name not in self._threads:
             self._threads[name] = ThreadPoolExecutor(job.task.concurrency, thread_name_prefix=name)
-        thread: list[int] = []
+        thread_ids: list[int] = []
 
         def call() -> bytes | Fault:
-            thread.append(threading.get_ident())
+            thread_ids.append(threading.get_ident())
             outcome = self._caller.run_alone(job.task, job.body, job.metadata, job.place, job.reporter, 0.0)
             garbage.clear_frames()
             return outcome
 
-        called = loop.run_in_executor(self._threads[name], copy_context().run, call)
-        await asyncio.wait([called], timeout=job.frame.seconds or None)
+        future = loop.run_in_executor(self._threads[name], copy_context().run, call)
+        await asyncio.wait([future], timeout=job.frame.seconds or None)
         if self._is_doomed():  # The thread is cleaning up, which must not count as exceeding its time limit.
-            await asyncio.wait([called])
-        if called.done():
-            return called.result(), False
-        fault = _over_time(job, _stack_of_thread(thread[0]) if thread else "")
+            await asyncio.wait([future])
+        if future.done():
+            return future.result(), False
+
+        fault = _over_time(job, _stack_of_thread(thread_ids[0]) if thread_ids else "")
         if len(self._jobs) > 1:
-            await asyncio.wait([called], timeout=TOGETHER_S)
-            if called.done() and called.exception() is None:
-                return called.result(), False
-        called.cancel()  # Otherwise asyncio would log the exception with which the thread is interrupted.
+            await asyncio.wait([future], timeout=TOGETHER_S)
+            if future.done() and future.exception() is None:
+                return future.result(), False
+        future.cancel()  # Otherwise asyncio would log the exception with which the thread is interrupted.
         self._has_stuck_thread = True
         return fault, True
 
@@ -359,8 +366,8 @@ class _EndedJobs:
     def add(self, ended: _Ended) -> None:
         with self._lock:
             self._ended.append(ended)
-            first = len(self._ended) == 1
-        if first:
+            is_first = len(self._ended) == 1
+        if is_first:
             self._send_soon(self.send)
 
     def send(self) -> None:
@@ -370,14 +377,14 @@ class _EndedJobs:
         if not ended:
             return
         # Sort by job index, so that the supervisor can report consecutive jobs to the broker together.
-        ended.sort(key=lambda each: (each.job.frame.batch, each.job.place))
+        ended.sort(key=lambda entry: (entry.job.frame.batch, entry.job.place))
         jobs = [
-            EndedJob(job.frame.chunk, job.frame.batch, job.place, took_s / job.task.concurrency, took_s * is_stuck)
-            for job, took_s, _, is_stuck, *_ in ended
+            EndedJob(job.frame.chunk, job.frame.batch, job.place, run_s / job.task.concurrency, run_s * is_stuck)
+            for job, run_s, _, is_stuck, *_ in ended
         ]
-        outcomes = [each.outcome for each in ended]
-        results = [None if isinstance(each, Fault) else each for each in outcomes]
-        faults = [each._replace(place=at) for at, each in enumerate(outcomes) if isinstance(each, Fault)]
+        outcomes = [entry.outcome for entry in ended]
+        results = [None if isinstance(outcome, Fault) else outcome for outcome in outcomes]
+        faults = [outcome._replace(place=index) for index, outcome in enumerate(outcomes) if isinstance(outcome, Fault)]
         payload = pack_ended(jobs, results, faults, _runs_of(ended))
         first = ended[0].job.frame
         self._caller.send_results(Frame(Kind.ENDED, batch=first.batch, rank=first.rank, payload=payload))
@@ -385,30 +392,30 @@ class _EndedJobs:
 
 def _runs_of(ended: list[_Ended]) -> BatchRuns:
     """Return the run records of jobs that are sorted by batch and index. Adjacent tiny jobs share a record."""
-    found: list[tuple[int, Run]] = []
+    runs: list[tuple[int, Run]] = []
     now_s = perf_counter()
-    peak = meter.peak_bytes() if any(each.seconds >= MEASURED_S for each in ended) else None
-    at = 0
-    while at < len(ended):
-        job, seconds, _, _, began_s, charged_s, cpu_us = ended[at]
+    peak = meter.peak_bytes() if any(entry.seconds >= MEASURED_S for entry in ended) else None
+    position = 0
+    while position < len(ended):
+        job, seconds, _, _, started_s, charged_s, cpu_us = ended[position]
         batch = job.frame.batch
         count = 1
-        began_us = wall_us(began_s, now_s)
+        started_us = wall_us(started_s, now_s)
         if seconds >= MEASURED_S:
-            run = Run(job.place, 1, began_us, int(1e6 * seconds), SHARED, int(1e6 * charged_s), max(0, cpu_us), peak)
+            run = Run(job.place, 1, started_us, int(1e6 * seconds), SHARED, int(1e6 * charged_s), max(0, cpu_us), peak)
         else:
-            for other in islice(ended, at + 1, None):
-                if other.seconds >= MEASURED_S or (other.job.frame.batch, other.job.place) != (
+            for neighbor in islice(ended, position + 1, None):
+                if neighbor.seconds >= MEASURED_S or (neighbor.job.frame.batch, neighbor.job.place) != (
                     batch,
                     job.place + count,
                 ):
                     break
                 count = count + 1
-                charged_s = charged_s + other.charged_s
-            run = Run(job.place, count, began_us, int(1e6 * charged_s), IN_TURN)
-        found.append((batch, run))
-        at += count
-    return found
+                charged_s = charged_s + neighbor.charged_s
+            run = Run(job.place, count, started_us, int(1e6 * charged_s), IN_TURN)
+        runs.append((batch, run))
+        position += count
+    return runs
 
 
 def _cancel(coroutine: asyncio.Task[None], running: Running) -> bool:

@@ -45,11 +45,11 @@ def replace_attribute(owner: type, name: str, wrap: Callable[[Any], Any]) -> Non
 @lru_cache(maxsize=4096)
 def _weight(method: str, root: int, rank: int, size: int) -> int:
     """Return a rank's part of a sum that is 0 only if all ranks make this collective call with this root."""
-    own, following = (
-        int.from_bytes(hashlib.blake2b(f"{method} {root} {each}".encode(), digest_size=8).digest())
-        for each in (rank, (rank + 1) % size)
+    rank_hash, next_hash = (
+        int.from_bytes(hashlib.blake2b(f"{method} {root} {member}".encode(), digest_size=8).digest())
+        for member in (rank, (rank + 1) % size)
     )
-    return own - following
+    return rank_hash - next_hash
 
 
 class CountedCalls:
@@ -90,7 +90,9 @@ class CountedCalls:
     def has_open_receives(self) -> bool:
         """Return whether a task has started a receive without waiting for it."""
         self._forget_completed()
-        return any(not isinstance(each, self._mpi.Prequest) or not each.Get_status() for each in self._receives)
+        return any(
+            not isinstance(request, self._mpi.Prequest) or not request.Get_status() for request in self._receives
+        )
 
     def _forget_completed(self) -> None:
         self._receives = [*filter(None, self._receives)]  # A request becomes false when it is completed or freed.
@@ -119,8 +121,8 @@ class CountedCalls:
         return call
 
     def _point_to_point(self, dest: int | None, source: int | None, method: Method) -> Method:
-        nobody = self._mpi.PROC_NULL
-        request = self._mpi.Request
+        null_rank = self._mpi.PROC_NULL
+        request_class = self._mpi.Request
         may_find_nothing = method.__name__.lower() == "improbe"
         only_sends = dest is not None and source is None
 
@@ -128,9 +130,9 @@ class CountedCalls:
         def call(comm: Any, /, *args: Any, **kwargs: Any) -> Any:
             if (use := self._use) is None:
                 return method(comm, *args, **kwargs)
-            if dest is not None and (args[dest] if dest < len(args) else kwargs.get("dest")) != nobody:
+            if dest is not None and (args[dest] if dest < len(args) else kwargs.get("dest")) != null_rank:
                 self.balance += 1
-            if source is not None and (args[source] if source < len(args) else kwargs.get("source")) != nobody:
+            if source is not None and (args[source] if source < len(args) else kwargs.get("source")) != null_rank:
                 self.balance -= 1
             use.calls += 1
             use.is_inside = True
@@ -140,7 +142,7 @@ class CountedCalls:
                 use.is_inside = False
             if result is None:
                 self.balance += may_find_nothing
-            elif not only_sends and isinstance(result, request):
+            elif not only_sends and isinstance(result, request_class):
                 self._receives.append(result)
                 if len(self._receives) > self._receives_max:
                     self._forget_completed()

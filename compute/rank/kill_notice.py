@@ -65,13 +65,14 @@ class KillNotice:
         if not self.is_meant():
             return
         self.has_arrived = True
+
         calls = [*open_calls]
-        due = [call for call in calls if not (call.has_returned or call.is_killed)]
-        raises = [_interrupt(call, frame) for call in due]
+        to_interrupt = [call for call in calls if not (call.has_returned or call.is_killed)]
+        must_raise = [_interrupt(call, frame) for call in to_interrupt]
         if not calls or not all(call.is_killed for call in calls):  # Another call may be about to start.
             signal.signal(signal.SIGIO, self)  # STACK_SIGNAL would dump another stack.
             _thread.start_new_thread(_signal_again, (_thread.get_ident(),))  # `threading` takes locks.
-        if any(raises):
+        if any(must_raise):
             raise Killed("the pool is about to kill this job")
 
 
@@ -120,7 +121,7 @@ def _interrupt_coroutine(call: Running, frame: FrameType | None) -> bool:
 
 def _may_raise(call: Running, frame: FrameType | None) -> bool:
     """Return False if an exception at `frame` could lose a result, or leave half a frame in the supervisor's socket."""
-    if frame is None or any(each.f_code is ReportSender.flush.__code__ for each, _ in walk_stack(frame)):
+    if frame is None or any(caller.f_code is ReportSender.flush.__code__ for caller, _ in walk_stack(frame)):
         return False
-    is_own = str(frame.f_globals.get("__name__")).startswith(_OWN_MODULES)
-    return not call.has_returned and (not is_own or call.notices > OWN_CODE_TRIES)
+    is_in_penstock = str(frame.f_globals.get("__name__")).startswith(_OWN_MODULES)
+    return not call.has_returned and (not is_in_penstock or call.notices > OWN_CODE_TRIES)

@@ -34,8 +34,8 @@ def has_unread_messages(mpi: Any, comm: Any, carrier: Any) -> bool:
         wait(send)
     # Only after the first exchange is it certain that the markers of the other ranks have been delivered.
     for _ in range(2):
-        (found,) = exchange(carrier, not mpi.Request.Testall(receives) or comm.Iprobe())
-        if not any(found):
+        (unread_flags,) = exchange(carrier, not mpi.Request.Testall(receives) or comm.Iprobe())
+        if not any(unread_flags):
             return False
     return True
 
@@ -56,22 +56,22 @@ class CommunicatorSupply:
 
     def is_low(self) -> bool:
         # MPI reuses the handles of freed communicators, so a new handle is a cheap sign that one was not freed.
-        before = len(self._handles)
+        old_count = len(self._handles)
         if not (handles := self._try(1)):
             return True
         self._handles.update(handles)
-        is_due = len(self._handles) > before > 0 and (before.bit_count() == 1 or before % LEAKS_UNCHECKED == 0)
+        is_due = len(self._handles) > old_count > 0 and (old_count.bit_count() == 1 or old_count % LEAKS_UNCHECKED == 0)
         return is_due and len(self._try(COMMUNICATORS_NEEDED)) < COMMUNICATORS_NEEDED
 
     def _try(self, count: int) -> list[int]:
         """Create and free up to `count` communicators, and return the handles that they had."""
-        made: list[Any] = []
+        comms: list[Any] = []
         with suppress(self._mpi.Exception):  # MPI has no more, which the length of the result shows.
-            while len(made) < count:
-                made.append(self._self.Dup())
-        handles = [each.py2f() for each in made]
-        for each in reversed(made):
-            each.Free()
+            while len(comms) < count:
+                comms.append(self._self.Dup())
+        handles = [comm.py2f() for comm in comms]
+        for comm in reversed(comms):
+            comm.Free()
         return handles
 
 
@@ -115,12 +115,12 @@ class MpiSettings:
         """Return a value that differs if a setting has changed."""
         mpi = self._mpi
         # The referents of `MPI.pickle` are its functions, its protocol and its threshold.
-        found = [*self._calls.values(), *gc.get_referents(mpi.pickle), mpi.pickle.PROTOCOL, id(mpi.COMM_WORLD)]
-        for each in filter(None, (*self._lasting, comm)):
-            handler = each.Get_errhandler()
-            found += handler.py2f(), each.Get_name()
+        settings = [*self._calls.values(), *gc.get_referents(mpi.pickle), mpi.pickle.PROTOCOL, id(mpi.COMM_WORLD)]
+        for communicator in filter(None, (*self._lasting, comm)):
+            handler = communicator.Get_errhandler()
+            settings += handler.py2f(), communicator.Get_name()
             handler.Free()
-        return found
+        return settings
 
     def _counting(self, name: str, change: int, function: Any) -> Any:
         def call(*args: Any, **kwargs: Any) -> Any:
@@ -141,13 +141,13 @@ class CompiledCode:
 
     def may_call_mpi(self) -> bool:
         if not self._calls_mpi:
-            new = {path for path in system.open_paths(os.getpid()) - self._seen if ".so" in path}
-            self._seen |= new
-            self._calls_mpi = any(map(_links_to_mpi, new))
+            new_libraries = {path for path in system.open_paths(os.getpid()) - self._seen if ".so" in path}
+            self._seen |= new_libraries
+            self._calls_mpi = any(map(_links_to_mpi, new_libraries))
         return self._calls_mpi
 
-    def _note(self, event: str, about: tuple[Any, ...]) -> None:
-        if event == "ctypes.dlsym" and str(about[1]).startswith("MPI_"):
+    def _note(self, event: str, event_args: tuple[Any, ...]) -> None:
+        if event == "ctypes.dlsym" and str(event_args[1]).startswith("MPI_"):
             self._calls_mpi = True
 
 

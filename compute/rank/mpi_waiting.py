@@ -15,18 +15,18 @@ SLEEP_MAX_S = 0.02
 
 def exchange(carrier: Any, *numbers: int) -> list[Sequence[int]]:
     """Exchange `numbers` among all ranks. For each number, return the sequence of its values on all ranks."""
-    own = array("q", numbers)
-    found = array("q", numbers) * carrier.Get_size()
-    wait(carrier.Iallgather(own, found))
-    return [found[start :: len(numbers)] for start in range(len(numbers))]
+    sent = array("q", numbers)
+    received = array("q", numbers) * carrier.Get_size()
+    wait(carrier.Iallgather(sent, received))
+    return [received[start :: len(numbers)] for start in range(len(numbers))]
 
 
 def wait(request: Any) -> None:
     """Wait for a nonblocking MPI call without keeping a core busy."""
-    began = time.perf_counter()
+    started_s = time.perf_counter()
     # Each `Test()` advances an MPI collective by at most one step, so one test per sleep would be too slow.
     while not (request.Test() or request.Test() or request.Test()):
-        waited_s = time.perf_counter() - began
+        waited_s = time.perf_counter() - started_s
         if waited_s < SPIN_S:
             os.sched_yield()
         else:

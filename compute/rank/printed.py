@@ -58,7 +58,7 @@ def _is_logged(caller: FrameType | None) -> bool:
     record = caller.f_locals["record"]
     logger: logging.Logger | None = logging.getLogger(record.name)
     while logger is not None:
-        if any(isinstance(each, JobLogHandler) and each.level <= record.levelno for each in logger.handlers):
+        if any(isinstance(handler, JobLogHandler) and handler.level <= record.levelno for handler in logger.handlers):
             return True
         logger = logger.parent if logger.propagate else None
     return False

@@ -36,19 +36,19 @@ class ReportSender:
         self._timer: threading.Timer | None = None
         self._pid = os.getpid()
 
-    def add(self, batch: int, place: int, progress: tuple[float, str] | None, lines: Sequence[str] = ()) -> None:
+    def add(self, batch: int, index: int, progress: tuple[float, str] | None, lines: Sequence[str] = ()) -> None:
         """Send a job's progress and log lines at once, or buffer them if the last send was within INTERVAL_S."""
         if os.getpid() != self._pid:
             raise InvalidArgument(
                 "a process that a task has started cannot report for its job", "return the progress to the task"
             )
         with self.lock:
-            self._reports.setdefault(batch, {}).setdefault(place, JobReport()).add(progress, lines)
-            left_s = self._due_s - time.monotonic()
-            if left_s <= 0:
+            self._reports.setdefault(batch, {}).setdefault(index, JobReport()).add(progress, lines)
+            remaining_s = self._due_s - time.monotonic()
+            if remaining_s <= 0:
                 self.flush()
             elif self._timer is None:
-                self._timer = threading.Timer(left_s, self.flush)
+                self._timer = threading.Timer(remaining_s, self.flush)
                 self._timer.name = "penstock reports"
                 self._timer.daemon = True
                 self._timer.start()
@@ -67,8 +67,8 @@ class ReportSender:
             self._reports = {}
             self._timer = None
             self._due_s = time.monotonic() + INTERVAL_S
-            for batch, by_place in reports.items():
-                self._send(Frame(Kind.REPORTS, batch=batch, size=len(by_place), payload=pack_reports(by_place)))
+            for batch, by_index in reports.items():
+                self._send(Frame(Kind.REPORTS, batch=batch, size=len(by_index), payload=pack_reports(by_index)))
 
 
 class JobReporter:
@@ -85,13 +85,13 @@ class JobReporter:
         self.batch = batch
         self._silent = silent
 
-    def progress(self, place: int, fraction: float, text: str) -> None:
+    def progress(self, index: int, fraction: float, text: str) -> None:
         if not self._silent:
-            self._sender.add(self.batch, place, (fraction, text))
+            self._sender.add(self.batch, index, (fraction, text))
 
-    def log(self, place: int, lines: Sequence[str]) -> None:
+    def log(self, index: int, lines: Sequence[str]) -> None:
         if not self._silent:
-            self._sender.add(self.batch, place, None, lines)
+            self._sender.add(self.batch, index, None, lines)
 
-    def cancelled(self, place: int) -> bool:
-        return self._sender.cancel_flags.holds(self.batch, place)
+    def cancelled(self, index: int) -> bool:
+        return self._sender.cancel_flags.holds(self.batch, index)

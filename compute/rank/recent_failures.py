@@ -51,34 +51,39 @@ class RecentFailures:
         self.doubts: dict[str, _Doubt] = {}
         self._noted: deque[_Noted] = deque(maxlen=FAILURES_MAX)
         self._survived: dict[str, int] = {}  # For each task, the number of failures before its latest successful call.
-        self._excused: dict[str, int] = {}  # For each task, the failures up to this number need no further look.
+        self._excused: dict[str, int] = {}  # For each task, the failures up to this number need no further check.
         self._harmless: OrderedDict[tuple[str, Failure | None], None] = OrderedDict()
         self._found: list[Harmless] = []
         self._lock = threading.RLock()
 
-    def note(self, task: str, jobs: Sequence[JobMetadata], outcomes: Sequence[bytes | Fault], before: int) -> bool:
-        """Note how a call has ended, and return whether `take_harmless` has news. `before` was `count` at its start.
+    def note(self, task: str, jobs: Sequence[JobMetadata], outcomes: Sequence[bytes | Fault], start_count: int) -> bool:
+        """Record how a call has ended, and return whether `take_harmless` has news. `start_count` was `count` then.
 
         `outcomes` has one item for each of the `jobs`, or else the single fault of the whole call.
         """
         has_faults = Fault in map(type, outcomes)
-        self.has_call_failed = has_faults and all(type(each) is Fault for each in outcomes)
-        if not has_faults and before <= self._survived.get(task, 0):
+        self.has_call_failed = has_faults and all(type(outcome) is Fault for outcome in outcomes)
+        if not has_faults and start_count <= self._survived.get(task, 0):
             return False
-        faults = [(at, each) for at, each in enumerate(outcomes) if isinstance(each, Fault)] if has_faults else []
+
+        faults = (
+            [(index, outcome) for index, outcome in enumerate(outcomes) if isinstance(outcome, Fault)]
+            if has_faults
+            else []
+        )
         has_succeeded = len(faults) < len(outcomes)
         with self._lock:
-            if has_succeeded and before > self._survived.get(task, 0):
-                self._note_survival(task, before)
-            for at, fault in faults:
+            if has_succeeded and start_count > self._survived.get(task, 0):
+                self._note_survival(task, start_count)
+            for index, fault in faults:
                 if fault.is_of_task and fault.refused_names is None:  # A task that has not run breaks nothing.
-                    failure = identify_failure(jobs[at], fault) if len(jobs) == len(outcomes) else None
+                    failure = identify_failure(jobs[index], fault) if len(jobs) == len(outcomes) else None
                     self._noted.append(_Noted(failure, not has_succeeded))
                     self.count += 1
             return bool(self._found)
 
     def note_share(self, share: Jobs, size: int, outcomes: Sequence[bytes | Fault] | Fault) -> None:
-        """Note how this rank's share of an MPI batch of `size` jobs has ended. An exception names no job."""
+        """Record how this rank's share of an MPI batch of `size` jobs has ended. An exception names no job."""
         if isinstance(outcomes, Fault):
             self.note(share.task, [*share.metadata.each()] if size == 1 else (), [outcomes], self.count)
         else:
@@ -86,13 +91,17 @@ class RecentFailures:
                 share.task, [*share.metadata.each()] if Fault in map(type, outcomes) else (), outcomes, self.count
             )
 
-    def _note_survival(self, task: str, before: int) -> None:
-        survived = self._list_between(self._survived.get(task, 0), before)
-        found = [(task, *it.failure) for it in survived if it.failure and (task, it.failure) not in self._harmless]
-        self.learn(found)
-        self._found += found
-        self._survived[task] = before
-        self._excused[task] = max(before, self._excused.get(task, 0))
+    def _note_survival(self, task: str, start_count: int) -> None:
+        survived = self._list_between(self._survived.get(task, 0), start_count)
+        harmless = [
+            (task, *entry.failure)
+            for entry in survived
+            if entry.failure and (task, entry.failure) not in self._harmless
+        ]
+        self.learn(harmless)
+        self._found += harmless
+        self._survived[task] = start_count
+        self._excused[task] = max(start_count, self._excused.get(task, 0))
 
     def learn(self, harmless: Iterable[Harmless]) -> None:
         """Remember failures that this or another process has survived."""
@@ -105,9 +114,9 @@ class RecentFailures:
     def take_harmless(self) -> list[Harmless]:
         """Return the failures that this process has found to be harmless since the last call."""
         with self._lock:
-            found = self._found
+            harmless = self._found
             self._found = []
-        return found
+        return harmless
 
     def may_harm(self, task: str, queue: str = "", offset: int = 0) -> bool:
         """Return whether another job than this one may have broken the process since the task last succeeded."""
@@ -128,10 +137,12 @@ class RecentFailures:
 
         A process survives a job that leaks a connection, until one of its attempts takes the last connection.
         """
-        at = len(self._noted) - (self.count - number) - 2
-        if at < 0 or number - 1 <= self._survived.get(task, 0):
+        previous_index = len(self._noted) - (self.count - number) - 2
+        if previous_index < 0 or number - 1 <= self._survived.get(task, 0):
             return False
-        return self._noted[at].is_suspect and not _is_of_job(self._noted[at].failure, queue, offset)
+        return self._noted[previous_index].is_suspect and not _is_of_job(
+            self._noted[previous_index].failure, queue, offset
+        )
 
     def _list_between(self, first: int, last: int) -> Iterable[_Noted]:
         """Return the remembered failures after the number `first`, up to and including the number `last`."""
@@ -154,7 +165,7 @@ class RecentFailures:
         ROUNDS_MAX successful calls, each of which began after the one before had ended.
         """
         with self._lock:
-            before = len(self.doubts)
+            old_count = len(self.doubts)
             for task, doubt in [*self.doubts.items()]:
                 if self._survived.get(task, 0) >= doubt.number:
                     doubt.number = self.count
@@ -165,4 +176,4 @@ class RecentFailures:
                     del self.doubts[task]
             if not any(doubt.is_of_retry for doubt in self.doubts.values()):
                 self.doubts.clear()
-            return len(self.doubts) < before
+            return len(self.doubts) < old_count

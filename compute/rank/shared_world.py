@@ -18,7 +18,7 @@ from .counted_calls import replace_attribute
 class WorldGuard:
     """Watches the uses of `MPI.COMM_WORLD`. `reason` says why the world is shared.
 
-    `place` is the first line that has used it in the latest call, or "".
+    `first_use` is the first line that has used it in the latest call, or "".
     """
 
     def __init__(self, mpi: Any, reason: str) -> None:
@@ -62,11 +62,11 @@ class WorldGuard:
             self._job_size = outer
 
     def _look_up(self, module: ModuleType) -> Any:
-        found = vars(module)["COMM_WORLD"]
+        comm = vars(module)["COMM_WORLD"]
         # A module may keep the object, for example as a default argument, and never use it.
-        if found is self._world and not is_importing():
+        if comm is self._world and not is_importing():
             self._used()
-        return found
+        return comm
 
     def _rebind(self, module: ModuleType, comm: Any) -> None:
         vars(module)["COMM_WORLD"] = comm
@@ -82,7 +82,7 @@ class WorldGuard:
 
     def _watched_creator(self, creator: Any) -> Any:
         def call(owner: type, /, *args: Any, **kwargs: Any) -> Any:
-            if self._job_size != self._size and any(each is self._world for each in (*args, *kwargs.values())):
+            if self._job_size != self._size and any(argument is self._world for argument in (*args, *kwargs.values())):
                 self._used()
             return creator.__get__(None, owner)(*args, **kwargs)
 

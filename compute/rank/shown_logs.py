@@ -31,10 +31,10 @@ class _Handler(logging.StreamHandler[Any]):
 
     def filter(self, record: logging.LogRecord) -> bool:
         if _is_of_call() and not self.has_chosen_level:
-            wanted = 0 if programs.entered is None else programs.entered.bundle.log_level
-            if record.levelno < min(wanted or logging.WARNING, logging.WARNING):
+            program_level = 0 if programs.entered is None else programs.entered.bundle.log_level
+            if record.levelno < min(program_level or logging.WARNING, logging.WARNING):
                 return False
-        return not any(_writes(each) for each in _handlers_of(record) if each is not self)
+        return not any(_writes(handler) for handler in _handlers_of(record) if handler is not self)
 
     def format(self, record: logging.LogRecord) -> str:
         # The job is an executor call, and the submitting program prints this line, so use Python's default format.

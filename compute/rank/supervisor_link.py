@@ -60,9 +60,9 @@ class SupervisorLink:
         Only the first caller for a batch gets True.
         """
         with self._lock:
-            found = chunk in self._unbegun
+            is_claimed = chunk in self._unbegun
             self._unbegun.discard(chunk)
-        return found
+        return is_claimed
 
     def _read(self) -> None:
         try:
