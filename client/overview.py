@@ -119,22 +119,23 @@ class BaseOverview:
         changed: list[Any] = []
         at_ms = 0
         is_whole = False
-        more = True
-        while more:
+        has_more = True
+        while has_more:
             body = (yield Request("overview", args)).body
             if body["reset"]:
                 changed = []
                 is_whole = True
             changed += body["items"]
             at_ms = at_ms or body["now_ms"]
-            more = body["more"]
+            has_more = body["more"]
             args = {"after": body["next"], "until": body["until"]}
+
         self._after = args["after"]
         self._take(changed, is_whole, at_ms)
 
     def _take(self, changed: list[Any], is_whole: bool, at_ms: int) -> None:
         """Update the statistics from the broker's rows: a complete set if `is_whole`, otherwise only the changes."""
-        before = self._rows
+        previous_rows = self._rows
         self._rows = {} if is_whole else {**self._rows}
         rows = self._rows
         queues = {} if is_whole else {**self._queues}
@@ -144,23 +145,29 @@ class BaseOverview:
             else:
                 rows.pop(row[0], None)
                 queues.pop(row[0], None)
+
         origins: set[str] = set()
         for name in [row[0] for row in changed]:
             if name in rows:
                 origins.add(self._origin_of(name))
             else:  # The queue was deleted. Recount the queue whose dead letters it held, and its own dead-letter queue.
-                origins.update([self._origin_of(it) for it in (_parent(name), name + DEAD_SUFFIX) if it in rows])
-        unsteady = self._unsteady
+                origins.update(
+                    [self._origin_of(related) for related in (_parent(name), name + DEAD_SUFFIX) if related in rows]
+                )
+
+        time_dependent = self._unsteady
         self._unsteady = set()
-        for name in unsteady - origins:
+        for name in time_dependent - origins:
             if (counts := queues.get(name)) is not None:
                 age_s = _age_s(rows[name], at_ms)
                 queues[name] = QueueCounts._make((*counts[:-3], 0.0, 0.0, age_s))
                 if age_s is not None:
                     self._unsteady.add(name)
-        elapsed_s = (at_ms - self._at_ms) / 1000 if before else 0.0
+
+        elapsed_s = (at_ms - self._at_ms) / 1000 if previous_rows else 0.0
         for name in origins:
-            self._count(name, before, at_ms, elapsed_s, queues)
+            self._count(name, previous_rows, at_ms, elapsed_s, queues)
+
         self._queues = queues
         self._at_ms = at_ms
         self._totals = None
@@ -172,7 +179,7 @@ class BaseOverview:
         return name
 
     def _count(
-        self, name: str, before: Mapping[str, _Row], at_ms: int, elapsed_s: float, queues: dict[str, QueueCounts]
+        self, name: str, previous_rows: Mapping[str, _Row], at_ms: int, elapsed_s: float, queues: dict[str, QueueCounts]
     ) -> None:
         """Recompute the statistics of the queue or topic `name` in `queues`, including its dead letters."""
         counts: QueueCounts | None = None
@@ -185,10 +192,10 @@ class BaseOverview:
                 settled = row.done + row.dead
                 published_rate = 0.0
                 settled_rate = 0.0
-                last = before.get(name, row)
-                if last is not row and elapsed_s > 0:  # counters fall if the queue was deleted and created again
-                    published_rate = max(0, row.next - last.next) / elapsed_s
-                    settled_rate = max(0, settled - last.done - last.dead) / elapsed_s
+                previous = previous_rows.get(name, row)
+                if previous is not row and elapsed_s > 0:  # counters fall if the queue was deleted and created again
+                    published_rate = max(0, row.next - previous.next) / elapsed_s
+                    settled_rate = max(0, settled - previous.done - previous.dead) / elapsed_s
                 age_s = _age_s(row, at_ms)
                 counts = QueueCounts(
                     name, row.kind, row.paused, *unfinished, 0, row.bytes, row.next, settled, published_rate,
@@ -221,12 +228,12 @@ def matcher(pattern: str) -> Callable[[str], bool]:
     if "*" in pattern or "?" in pattern:
         match = re.compile(translate(pattern), re.IGNORECASE).match
         return lambda name: match(name) is not None
-    wanted = pattern.lower()
-    return lambda name: wanted in name.lower()
+    substring = pattern.lower()
+    return lambda name: substring in name.lower()
 
 
-def open_overview(connection: BaseConnection, kind: type[V]) -> Steps[V]:
-    overview = kind(connection)
+def open_overview(connection: BaseConnection, overview_class: type[V]) -> Steps[V]:
+    overview = overview_class(connection)
     yield from overview._refresh()
     return overview
 

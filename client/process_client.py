@@ -79,6 +79,7 @@ class Defaults:
         key = self._key()
         if isinstance(settings, Client):
             return settings
+
         with self._lock:
             old = self._client
             is_new = old is None or old[0] != key or _is_broken(old[1])
@@ -86,6 +87,7 @@ class Defaults:
                 self._client = key, Future()
             assert self._client is not None
             connecting = self._client[1]
+
         if is_new:
             try:
                 client = connect(**{"retry_for": RETRY_FOR, **settings})
@@ -104,25 +106,25 @@ class Defaults:
         notice_fork()
         loop = asyncio.get_running_loop()
         key = self._key()
-        known = self._of_loops.get(loop)
-        if known is None or known[0] != key or _is_broken(known[1]):
-            for each in [*self._of_loops]:
-                if each.is_closed():
-                    self._of_loops.pop(each, None)
-            kept = _kept_open(self.settings)
-            known = self._of_loops[loop] = key, asyncio.ensure_future(anext(kept)), kept
-        return await asyncio.shield(known[1])
+        entry = self._of_loops.get(loop)
+        if entry is None or entry[0] != key or _is_broken(entry[1]):
+            for other_loop in [*self._of_loops]:
+                if other_loop.is_closed():
+                    self._of_loops.pop(other_loop, None)
+            generator = _kept_open(self.settings)
+            entry = self._of_loops[loop] = key, asyncio.ensure_future(anext(generator)), generator
+        return await asyncio.shield(entry[1])
 
     def change(self, settings: Mapping[str, Any] | Client, client: Connecting | None = None) -> Callable[[], None]:
         """Switch to other settings, and return a function that restores the previous settings and client."""
         with self._lock:
-            before = (self.settings, self._client)
+            previous = (self.settings, self._client)
             self.settings = settings
             self._client = client
 
         def restore() -> None:
             self.close()
-            self.change(*before)
+            self.change(*previous)
 
         return restore
 
@@ -168,11 +170,14 @@ async def _kept_open(settings: Mapping[str, Any] | Client) -> AsyncGenerator[Asy
     from .connection.async_connection import AsyncConnection
 
     if isinstance(settings, Client):
-        its = settings._connection
-        client = AsyncClient(AsyncConnection(its._endpoints, its._hello, its.retry_for_ms, its.credentials))
+        connection = settings._connection
+        client = AsyncClient(
+            AsyncConnection(connection._endpoints, connection._hello, connection.retry_for_ms, connection.credentials)
+        )
     else:
         client = await connect_async(**{"retry_for": RETRY_FOR, **settings})
         _make_impatient(client, settings)
+
     try:
         yield client
     finally:
@@ -209,11 +214,11 @@ def set_default_client(
     Raises:
         InvalidArgument: An option is unknown, options are combined with a `Client`, or the client is an `AsyncClient`.
     """
-    known = signature(connect).parameters
-    if unknown := options.keys() - known.keys():
-        refuse_option(min(unknown), "set_default_client", known)
+    parameters = signature(connect).parameters
+    if unknown := options.keys() - parameters.keys():
+        refuse_option(min(unknown), "set_default_client", parameters)
     if isinstance(endpoint, BaseClient) and (options or not isinstance(endpoint, Client)):
         raise InvalidArgument("the default client needs the arguments of connect(), or a Client without options")
-    restoring = ExitStack()
-    restoring.callback(defaults.change(endpoint if isinstance(endpoint, Client) else {"endpoint": endpoint, **options}))
-    return restoring
+    stack = ExitStack()
+    stack.callback(defaults.change(endpoint if isinstance(endpoint, Client) else {"endpoint": endpoint, **options}))
+    return stack

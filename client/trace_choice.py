@@ -18,16 +18,17 @@ VARIABLE = "PENSTOCK_TRACING"
 log = logging.getLogger("penstock")
 
 
-def chosen_tracing(wanted: bool | None) -> Tracing | None:
-    """Return a Tracing object, or None if tracing is off. If `wanted` is None, PENSTOCK_TRACING decides.
+def chosen_tracing(requested: bool | None) -> Tracing | None:
+    """Return a Tracing object, or None if tracing is off. If `requested` is None, PENSTOCK_TRACING decides.
 
     Raises InvalidArgument, or NotFound if OpenTelemetry is not installed. If only the variable asks for tracing, a
     missing library is just a warning, because the program may merely have inherited the variable.
     """
-    if wanted is not None and not isinstance(wanted, bool):
-        raise InvalidArgument(f"tracing is {shown(wanted)}", "give True or False")
-    if not (_is_asked_for() if wanted is None else wanted):
+    if requested is not None and not isinstance(requested, bool):
+        raise InvalidArgument(f"tracing is {shown(requested)}", "give True or False")
+    if not (_is_asked_for() if requested is None else requested):
         return None
+
     try:
         from .tracing import Tracing
     except ImportError as error:
@@ -35,7 +36,7 @@ def chosen_tracing(wanted: bool | None) -> Tracing | None:
             raise
         message = "tracing needs opentelemetry-api"
         hint = install_hint("otel")
-        if wanted:
+        if requested:
             raise NotFound(message, hint) from error
         _warn(f"{message}: {hint}")
         return None
@@ -48,8 +49,8 @@ def tracing_of_pool() -> Tracing | None:
     This sets up the OpenTelemetry SDK, unless the user's tasks module has already done so.
     """
     tracing = chosen_tracing(None)
-    if tracing is not None and (why := tracing.set_up_sdk()):
-        _warn(f"the pool makes no traces: {why}")
+    if tracing is not None and (reason := tracing.set_up_sdk()):
+        _warn(f"the pool makes no traces: {reason}")
         return None
     return tracing
 

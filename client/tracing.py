@@ -136,8 +136,8 @@ class SendSpan(OpenSpan):
         if count > 1:
             self.span.set_attribute("messaging.batch.message_count", count)
         if self._header:
-            before = [None] * len(bodies) if headers is None else headers
-            payload = wire.pack_payload(bodies, [*before[:first], *map(self._with, before[first:])])
+            old_headers = [None] * len(bodies) if headers is None else headers
+            payload = wire.pack_payload(bodies, [*old_headers[:first], *map(self._with, old_headers[first:])])
             if len(payload) <= size_max:  # drop the trace headers rather than exceed the size limit
                 return payload
         return wire.pack_payload(bodies, headers)
@@ -255,10 +255,11 @@ class Tracing:
         queue = jobs[0].queue
         rank = self.rank if rank is None else rank
         senders = dict.fromkeys(sender_of(job.headers) for job in jobs)
-        known = [sender for sender in senders if sender is not None]
+        valid_senders = [sender for sender in senders if sender is not None]
         # A span has only one parent. If the jobs come from several traces, the span starts a new trace with links to
         # them.
-        is_child = len(senders) == len(known) == 1
+        is_child = len(senders) == len(valid_senders) == 1
+
         attributes = _attributes(queue, "process", "process")
         if len(jobs) == 1:
             attributes |= {"messaging.message.id": f"{queue}/{jobs[0].offset}", "penstock.attempt": jobs[0].attempt}
@@ -268,12 +269,15 @@ class Tracing:
             attributes |= {"penstock.rank": rank, "host.name": self._host}
         span = self._tracer.start_span(
             f"process {_task_in(jobs[0].headers) or queue}",
-            _context_of(known[0]) if is_child else Context(),
+            _context_of(valid_senders[0]) if is_child else Context(),
             SpanKind.CONSUMER,
             attributes,
-            [] if is_child else [Link(trace.get_current_span(_context_of(each)).get_span_context()) for each in known],
+            []
+            if is_child
+            else [Link(trace.get_current_span(_context_of(linked)).get_span_context()) for linked in valid_senders],
             began_ns,
         )
+
         waits: dict[Sender | None, int] = {}
         for job in jobs:
             # a retried job gets no `wait` span, since the start of its wait is unknown
@@ -342,8 +346,8 @@ def sender_of(headers: Mapping[str, Any] | None) -> Sender | None:
     if not headers or trace_id(headers) is None:
         return None
     state = headers.get(TRACE_STATE)
-    is_right = type(state) is str and len(state) <= STATE_MAX and _STATE.fullmatch(state) is not None
-    return headers[TRACE], str(state) if is_right else ""
+    is_valid = type(state) is str and len(state) <= STATE_MAX and _STATE.fullmatch(state) is not None
+    return headers[TRACE], str(state) if is_valid else ""
 
 
 @lru_cache(1024)  # cached, because all jobs of an array have the same trace context
@@ -355,17 +359,17 @@ def _context_of(sender: Sender) -> Context:
 @cache
 def _names_of_system() -> tuple[str, ...]:
     """Return the span attribute names that identify the messaging system. OpenTelemetry's newer name is opt-in."""
-    wanted = os.environ.get("OTEL_SEMCONV_STABILITY_OPT_IN", "").replace(" ", "").split(",")
-    if "messaging/dup" in wanted:
+    opt_ins = os.environ.get("OTEL_SEMCONV_STABILITY_OPT_IN", "").replace(" ", "").split(",")
+    if "messaging/dup" in opt_ins:
         return "messaging.system", "messaging.system.name"
-    return ("messaging.system.name",) if "messaging" in wanted else ("messaging.system",)
+    return ("messaging.system.name",) if "messaging" in opt_ins else ("messaging.system",)
 
 
 def _attributes(queue: str, operation: str = "", kind: str = "") -> dict[str, AttributeValue]:
     """Return span attributes that follow OpenTelemetry's conventions for messaging."""
-    found: dict[str, AttributeValue] = {**dict.fromkeys(_names_of_system(), "penstock")}
-    found["messaging.destination.name"] = queue
-    return found | ({"messaging.operation.name": operation, "messaging.operation.type": kind} if operation else {})
+    attributes: dict[str, AttributeValue] = {**dict.fromkeys(_names_of_system(), "penstock")}
+    attributes["messaging.destination.name"] = queue
+    return attributes | ({"messaging.operation.name": operation, "messaging.operation.type": kind} if operation else {})
 
 
 def _task_in(headers: Mapping[str, Any] | None) -> str | None:

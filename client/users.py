@@ -37,53 +37,54 @@ class BaseUsers:
         from .types.users import UserInfo
 
         public = None if password is None else (yield from self._public_key(name, password))
-        answer = yield Request("user_set", {"name": name, "create": True, "roles": _texts(roles, "roles")})
+        reply = yield Request("user_set", {"name": name, "create": True, "roles": _texts(roles, "roles")})
         if public is not None:
             yield Request("key_add", {"public": public, "kind": PASSWORD, "user": name})
-        return UserInfo.from_body(answer.body)
+        return UserInfo.from_body(reply.body)
 
     def _set_password(self, name: str, password: str) -> Steps[tuple[str, ...]]:
         public = yield from self._public_key(name, password)
-        answer = yield Request("key_add", {"public": public, "kind": PASSWORD, "user": name})
-        tokens: tuple[str, ...] = answer.body["tokens"]
+        reply = yield Request("key_add", {"public": public, "kind": PASSWORD, "user": name})
+        tokens: tuple[str, ...] = reply.body["tokens"]
         return tokens
 
     def _public_key(self, name: str, password: str) -> Steps[bytes]:
         """Derive a user's public key from a password. This takes half a second, so it runs in a separate thread."""
         check_password(password)
-        answer = yield from operations.ask("whoami")
-        realm = answer["realm"]
+        identity = yield from operations.ask("whoami")
+        realm = identity["realm"]
         if not realm:
             raise InvalidArgument("this broker has no users", "start it with [security] auth = true")
-        if not answer["passwords"]:
+        if not identity["passwords"]:
             raise InvalidArgument(
                 "passwords are switched off",
                 f"add users without one, and give them tokens: penstock token add NAME --of {name}",
             )
-        made: Future[bytes] = Future()
 
-        def make() -> None:
+        future: Future[bytes] = Future()
+
+        def derive() -> None:
             try:
-                made.set_result(raw(password_keys(realm, name, password).public))
+                future.set_result(raw(password_keys(realm, name, password).public))
             except BaseException as error:
-                made.set_exception(error)
+                future.set_exception(error)
             with self._connection.lock:
                 self._connection.notify()
 
-        Thread(target=make, daemon=True).start()
-        yield Wait(made.done)
-        return made.result()
+        Thread(target=derive, daemon=True).start()
+        yield Wait(future.done)
+        return future.result()
 
     def _change(self, name: str, **changes: Any) -> Steps[UserInfo]:
         from .types.users import UserInfo
 
-        answer = yield Request("user_set", {"name": name, **changes})
-        return UserInfo.from_body(answer.body)
+        reply = yield Request("user_set", {"name": name, **changes})
+        return UserInfo.from_body(reply.body)
 
     def _without(self, op: str, name: str) -> Steps[tuple[str, ...]]:
         """Remove a user or a role, and return the names of the schedules that stop as a result."""
-        answer = yield Request(op, {"name": name})
-        return tuple(answer.body.get("stopped_schedules", ()))
+        reply = yield Request(op, {"name": name})
+        return tuple(reply.body.get("stopped_schedules", ()))
 
     def _list(self) -> Steps[list[UserInfo]]:
         from .types.users import UserInfo
@@ -104,8 +105,8 @@ class BaseUsers:
     def _set_role(self, name: str, grants: Iterable[str]) -> Steps[RoleInfo]:
         from .types.users import RoleInfo
 
-        answer = yield Request("role_set", {"name": name, "grants": _texts(grants, "grants")})
-        return RoleInfo.from_body(answer.body)
+        reply = yield Request("role_set", {"name": name, "grants": _texts(grants, "grants")})
+        return RoleInfo.from_body(reply.body)
 
     def _tokens(self, user: str | None) -> Steps[list[TokenInfo]]:
         from .types.users import TokenInfo
@@ -116,6 +117,7 @@ class BaseUsers:
     def _add_token(self, name: str, scope: Iterable[str] | None, ttl: Duration | None, user: str | None) -> Steps[str]:
         if not name:
             raise InvalidArgument("the token has no name", "give it a name, so that it can be revoked later")
+
         keys = new_keys()
         address = known_address(self._connection)
         args: dict[str, Any] = {"public": raw(keys.public), "kind": TOKEN, "name": name}
@@ -123,13 +125,14 @@ class BaseUsers:
         args |= {} if scope is None else {"scope": _texts(scope, "scope")}
         if ttl is not None:
             args["expires_ms"] = round(time.time() * 1000) + duration_ms(ttl, "ttl")
-        answer = yield Request("key_add", args)
+
+        reply = yield Request("key_add", args)
         owner = user or self._connection.credentials.token.user
-        return str(Token(address, keys.secret, owner, answer.body["expires_ms"]))
+        return str(Token(address, keys.secret, owner, reply.body["expires_ms"]))
 
     def _revoke_token(self, name: str, user: str | None) -> Steps[bool]:
-        answer = yield Request("key_remove", {"name": name, **({} if user is None else {"user": user})})
-        return not answer.body.get("last_of_admins", False)
+        reply = yield Request("key_remove", {"name": name, **({} if user is None else {"user": user})})
+        return not reply.body.get("last_of_admins", False)
 
     def _has_passwords(self) -> Steps[bool]:
         return bool((yield from operations.ask("whoami"))["passwords"])
@@ -137,13 +140,13 @@ class BaseUsers:
     def _clients(self) -> Steps[list[ClientInfo]]:
         from .types.users import ClientInfo
 
-        found: list[ClientInfo] = []
-        more = True
-        while more:
-            body = yield from operations.ask("clients", after=found[-1].id if found else 0)
-            found += map(ClientInfo.from_body, body["items"])
-            more = bool(body["more"])
-        return found
+        clients: list[ClientInfo] = []
+        has_more = True
+        while has_more:
+            body = yield from operations.ask("clients", after=clients[-1].id if clients else 0)
+            clients += map(ClientInfo.from_body, body["items"])
+            has_more = bool(body["more"])
+        return clients
 
 
 class Users(SyncMethods, BaseUsers):
@@ -341,8 +344,8 @@ class AsyncUsers(AsyncMethods, BaseUsers):
     kick_client = awaited(Users.kick_client)
 
 
-def _texts(items: Iterable[str], what: str) -> list[str]:
+def _texts(items: Iterable[str], name: str) -> list[str]:
     """Return `items` as a list. A single string is rejected, because it would turn into a list of letters."""
     if isinstance(items, str):
-        raise InvalidArgument(f"{what} is a string", f"give a list: [{items!r}]")
+        raise InvalidArgument(f"{name} is a string", f"give a list: [{items!r}]")
     return [*items]

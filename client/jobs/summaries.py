@@ -42,15 +42,15 @@ def job_status_runs(queue: str, span: Span, times: bool) -> Steps[list[Neighbour
 
     With `times`, the groups also say how long their jobs ran.
     """
-    found: list[Neighbours] = []
+    runs: list[Neighbours] = []
     first = span[0]
     end = sum(span)
     while first < end:
         args = {"queue": queue, "offset": first, "count": end - first, "times": times}
         body = (yield Request("job_courses", args)).body
-        found += map(Neighbours._make, body["courses"])
+        runs += map(Neighbours._make, body["courses"])
         first = int(body["next"])
-    return found
+    return runs
 
 
 def job_parts(queue: str, span: Span, size: int) -> Steps[list[Part]]:
@@ -58,20 +58,20 @@ def job_parts(queue: str, span: Span, size: int) -> Steps[list[Part]]:
 
     The parts are aligned to multiples of `size`, which must be a multiple of BLOCK.
     """
-    found: list[Part] = []
+    parts: list[Part] = []
     first: int | None = span[0]
     while first is not None:
         args = {"queue": queue, "offset": first, "count": sum(span) - first, "blocks": size // BLOCK}
         body = (yield Request("job_parts", args)).body
-        for at, count, counts in body["parts"]:
-            if found and at % size:  # the previous reply ended in the middle of this part
-                last = found.pop()
-                at = last.first
+        for start, count, counts in body["parts"]:
+            if parts and start % size:  # the previous reply ended in the middle of this part
+                last = parts.pop()
+                start = last.first
                 count = last.count + count
                 counts = Counter(last.counts) + Counter(counts)
-            found.append(Part(at, count, dict(counts)))
+            parts.append(Part(start, count, dict(counts)))
         first = body["next"]
-    return found
+    return parts
 
 
 def mixed_code(queue: str, spans: Sequence[Span], is_table: bool) -> Steps[str]:
@@ -92,11 +92,12 @@ def mixed_code(queue: str, spans: Sequence[Span], is_table: bool) -> Steps[str]:
                 first = int(body["next"])
     if len(codes) < 2:
         return ""
-    shares = ", ".join(f"{count:,} by {code}" for code, count in codes.most_common(CODES_SHOWN))
+
+    code_counts = ", ".join(f"{count:,} by {code}" for code, count in codes.most_common(CODES_SHOWN))
     id = array_id(queue, spans)
     source = "the column job.code" if is_table else f"`penstock job result {id} --csv FILE`"
     return (
-        f"the jobs of {id} were computed by {len(codes)} versions of the code ({shares}): "
+        f"the jobs of {id} were computed by {len(codes)} versions of the code ({code_counts}): "
         f"{source} shows the version of each job"
     )
 
@@ -106,24 +107,24 @@ def job_errors(queue: str) -> Steps[tuple[Counter[str], bool]]:
 
     The number of requests is limited, however many jobs have died.
     """
-    found: Counter[str] = Counter()
+    error_counts: Counter[str] = Counter()
     after: int | None = 0
     for _ in range(ERROR_REQUESTS):
         body = (yield Request("job_errors", {"queue": queue, "after": after})).body
-        found.update(dict(body["errors"]))
+        error_counts.update(dict(body["errors"]))
         after = body["next"]
         if after is None:
             break
-    return found, after is None
+    return error_counts, after is None
 
 
-def count_matches(queue: str, wanted: JobFilter, after: int | None) -> Steps[tuple[int, int | None]]:
+def count_matches(queue: str, job_filter: JobFilter, after: int | None) -> Steps[tuple[int, int | None]]:
     """Count matching jobs with one request, going back from `after` (None starts with the newest job).
 
     Returns the count and the `after` for the next call, which is None at the end.
     """
     from ..types.job_search import filter_args
 
-    args = {"queue": queue, **filter_args(**wanted), **({} if after is None else {"after": after})}
+    args = {"queue": queue, **filter_args(**job_filter), **({} if after is None else {"after": after})}
     body = (yield Request("job_matches", args)).body
     return int(body["count"]), int(body["next"]) if body["more"] else None

@@ -30,8 +30,8 @@ def find_time_placeholder(body: bytes) -> str | None:
         arguments = whole_text
 
     for text in _iterate_texts(arguments):
-        if (found := TIME.search(text)) and not OWN_TEMPLATE.search(TIME.sub("", text)):
-            return found[0]
+        if (match := TIME.search(text)) and not OWN_TEMPLATE.search(TIME.sub("", text)):
+            return match[0]
     return None
 
 

@@ -103,10 +103,10 @@ class Files(NamedTuple):
         view = memoryview(data)
         try:
             with open(self.path_of(id), "rb", buffering=0) as file:
-                for at in range(0, len(view) + 1, BLOCK_BYTES):
+                for offset in range(0, len(view) + 1, BLOCK_BYTES):
                     del block[file.readinto(block) :]
                     # A bytearray is compared with memcmp, whereas two memoryviews are compared item by item.
-                    if block != view[at : at + BLOCK_BYTES]:
+                    if block != view[offset : offset + BLOCK_BYTES]:
                         return False
         except FileNotFoundError:
             return False
@@ -123,8 +123,8 @@ class Files(NamedTuple):
         if name_of(id).startswith(UNCHECKED):
             return
         with open(path := self.path_of(id), "rb", buffering=0) as file:
-            found = checksum_of(iter(lambda: file.read(BLOCK_BYTES), b""))
-        if not name_of(id).startswith(found):
+            checksum = checksum_of(iter(lambda: file.read(BLOCK_BYTES), b""))
+        if not name_of(id).startswith(checksum):
             os.unlink(path)
             raise NotFound(f"the stored result in {path} is damaged", "run the program again to compute it again")
 
@@ -145,7 +145,7 @@ def checksum_of(buffers: Iterable[Buffer]) -> str:
 def sample_of(data: Buffer) -> str:
     """Return 24 digits that are equal for equal data. Different data may have the same sample."""
     step = max(1, len(data) // SAMPLES)
-    return f"{len(data):016x}" + checksum_of([data[at : at + 64] for at in range(0, len(data), step)])
+    return f"{len(data):016x}" + checksum_of([data[offset : offset + 64] for offset in range(0, len(data), step)])
 
 
 def new_buffer(size: int) -> Any:

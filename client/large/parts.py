@@ -44,30 +44,31 @@ def send(connection: BaseConnection, args: Mapping[str, Any], buffers: Sequence[
     """Claim a value, and send the parts that the broker lacks. `args` are the arguments of `value_put`."""
     start = (yield Request("value_put", args)).body["stored"]
     parts = _parts(buffers, start, min(PART_BYTES, connection.session.max_message - PAYLOAD_BYTES))
-    requests = (Request("value_put", {**args, "start": at}, wire.pack_payload([part])) for at, part in parts)
-    while some := [*islice(requests, AT_ONCE)]:
-        yield AllOf(some)
+    requests = (Request("value_put", {**args, "start": offset}, wire.pack_payload([part])) for offset, part in parts)
+    while request_group := [*islice(requests, AT_ONCE)]:
+        yield AllOf(request_group)
 
 
 def _parts(buffers: Sequence[Buffer], start: int, size: int) -> Iterator[tuple[int, Any]]:
     """Cut the buffers into parts of `size` bytes from the position `start` on, and yield each with its position."""
-    held = list[memoryview]()
-    left = size
-    skipped = start
+    pending = list[memoryview]()
+    free_bytes = size
+    bytes_to_skip = start
+
     for buffer in buffers:
-        view = memoryview(buffer)[skipped:]
-        skipped = max(0, skipped - len(buffer))
+        view = memoryview(buffer)[bytes_to_skip:]
+        bytes_to_skip = max(0, bytes_to_skip - len(buffer))
         while view:
-            held.append(view[:left])
-            view = view[left:]
-            left = left - len(held[-1])
-            if not left:
-                yield start, held[0] if len(held) == 1 else b"".join(held)
-                held = []
-                left = size
+            pending.append(view[:free_bytes])
+            view = view[free_bytes:]
+            free_bytes = free_bytes - len(pending[-1])
+            if not free_bytes:
+                yield start, pending[0] if len(pending) == 1 else b"".join(pending)
+                pending = []
+                free_bytes = size
                 start = start + size
-    if held:
-        yield start, b"".join(held)
+    if pending:
+        yield start, b"".join(pending)
 
 
 def count_claim(connection: BaseConnection, id: str) -> None:
@@ -84,15 +85,15 @@ def release(connection: BaseConnection, ids: Iterable[str]) -> None:
     with connection.lock:
         connection.claims.subtract(ids := [*ids])
         unneeded = iter([id for id in {*ids} if connection.claims[id] <= 0 and connection.claims.pop(id) <= 0])
-        while connection.dead is None and (some := [*islice(unneeded, ITEMS_MAX)]):
-            connection.ask(Request("value_release", {"ids": some}))
+        while connection.dead is None and (chunk := [*islice(unneeded, ITEMS_MAX)]):
+            connection.ask(Request("value_release", {"ids": chunk}))
 
 
 def read_some(queue: str, offset: int, id: str, start: int, size: int | None) -> Steps[tuple[int, list[bytes]]]:
     """Return the size of a value that a job names, and its next few parts. `size` is None if it is unknown."""
     args = {"queue": queue, "offset": offset, "id": id}
     starts = range(start, size or start + 1, PART_BYTES)[:AT_ONCE]
-    yield AllOf(requests := [Request("value_read", {**args, "start": at}) for at in starts])
+    yield AllOf(requests := [Request("value_read", {**args, "start": part_start}) for part_start in starts])
     return requests[0].body["size"], [wire.unpack_payload(request.data or b"")[0][0] for request in requests]
 
 

@@ -37,68 +37,74 @@ def with_stubs(
     connection: BaseConnection, queue: str, bodies: list[bytes], steps: Callable[[list[bytes]], Steps[T]]
 ) -> Steps[T]:
     """Store the large arguments in these bodies, and then run `steps` with the bodies to send. Raises TooLarge."""
-    least = least_spread(connection)
+    threshold = least_spread(connection)
     session = connection.session
-    if not parts.has_values(connection) or session.files or (longest := max(map(len, bodies), default=0)) < least:
+    if not parts.has_values(connection) or session.files or (longest := max(map(len, bodies), default=0)) < threshold:
         return (yield from steps(bodies))
     if longest > session.max_body:
         raise too_large("a job", longest, session.max_body)
+
     user = yield from parts.user_of(connection)
     claimed = dict[str, None]()
-    sent = list[bytes]()
+    bodies_to_send = list[bytes]()
     try:
         for body in bodies:
             pieces: list[Piece] = []
-            if len(body) >= least and not is_stub(body):
-                for item, is_large in split_body(body, least):
+            if len(body) >= threshold and not is_stub(body):
+                for item, is_large in split_body(body, threshold):
                     ref = Ref(f"{user}/{sha256(item).hexdigest()[:32]}", len(item)) if is_large else None
                     if ref is not None and ref.id not in claimed:
                         parts.count_claim(connection, ref.id)
                         claimed[ref.id] = None
                         yield from parts.send(connection, {"queue": queue, "id": ref.id, "size": ref.size}, [item])
                     pieces.append(ref or bytes(item))
-            sent.append(pack_stub(pieces) if pieces else body)
-        return (yield from steps(sent))
+            bodies_to_send.append(pack_stub(pieces) if pieces else body)
+        return (yield from steps(bodies_to_send))
     finally:
         parts.release(connection, claimed)
 
 
-def split_body(body: bytes, least: int) -> Iterator[tuple[memoryview, bool]]:
-    """Cut a body into large items and the bytes between them. The latter have less than `least` bytes together."""
+def split_body(body: bytes, threshold: int) -> Iterator[tuple[memoryview, bool]]:
+    """Cut a body into large items and the bytes between them. The latter have less than `threshold` bytes together."""
     view = memoryview(body)
-    at = 0
+    position = 0
     try:
-        spans = _large_spans(view, 0, len(body), least, DEPTH)
+        spans = _large_spans(view, 0, len(body), threshold, DEPTH)
     except (ValueError, msgpack.UnpackException):  # A body may be any bytes.
         spans = [(0, len(body))]
+
     for start, end in spans:
-        yield view[at:start], False
+        yield view[position:start], False
         yield view[start:end], True
-        at = end
-    yield view[at:], False
+        position = end
+    yield view[position:], False
 
 
-def _large_spans(view: memoryview, start: int, end: int, least: int, depth: int) -> list[tuple[int, int]]:
-    """Return the positions of the large items inside the item [start, end), or of that item itself."""
-    lead = view[start]
-    found = list[tuple[int, int]]()
-    is_map = 0x80 <= lead <= 0x8F or lead in b"\xde\xdf"
-    if depth and (is_map or 0x90 <= lead <= 0x9F or lead in b"\xdc\xdd"):
+def _large_spans(view: memoryview, start: int, end: int, threshold: int, depth: int) -> list[tuple[int, int]]:
+    """Return the positions of the large items inside the MessagePack item [start, end), or of that item itself."""
+    type_byte = view[start]
+    spans = list[tuple[int, int]]()
+    is_map = 0x80 <= type_byte <= 0x8F or type_byte in b"\xde\xdf"
+    if depth and (is_map or 0x90 <= type_byte <= 0x9F or type_byte in b"\xdc\xdd"):
         (file := io.BytesIO(view.obj)).seek(start)  # BytesIO shares the memory of a `bytes` object.
         reader = msgpack.Unpacker(file, max_buffer_size=end - start + SPREAD_BYTES)
         count = 2 * reader.read_map_header() if is_map else reader.read_array_header()
         for _ in range(count if count <= ITEMS_MAX else 0):
             first = start + reader.tell()
             reader.skip()
-            if (last := start + reader.tell()) - first >= least:
-                found += _large_spans(view, first, last, least, depth - 1)
-    return found if end - start - sum([last - first for first, last in found]) < least else [(start, end)]
+            if (last := start + reader.tell()) - first >= threshold:
+                spans += _large_spans(view, first, last, threshold, depth - 1)
+
+    if end - start - sum([last - first for first, last in spans]) < threshold:
+        return spans
+    return [(start, end)]
 
 
 def whole(queue: str, offset: int, data: bytes) -> Steps[bytes]:
     """Return a job's body, result or saved value in its inline form. Raises NotFound or PermissionDenied."""
     if not is_stub(data):
         return data
+
     file = io.BytesIO()
     for piece in pieces_of(data):
         if not isinstance(piece, Ref):
@@ -153,9 +159,9 @@ class _ValueReader(io.RawIOBase):
     def _read(run: Callable[..., tuple[int, Sequence[bytes]]], queue: str, offset: int, ref: Ref) -> Iterator[bytes]:
         start = 0
         while start < ref.size:
-            some = run(partial(parts.read_some, queue, offset, ref.id, start, ref.size))[1]
-            start += parts.size_of(some)
-            yield from some
+            next_parts = run(partial(parts.read_some, queue, offset, ref.id, start, ref.size))[1]
+            start += parts.size_of(next_parts)
+            yield from next_parts
 
     def readable(self) -> bool:
         return True

@@ -61,9 +61,9 @@ def read_endpoints() -> list[str]:
 
     Endpoints are not secret, so other users may be able to read the file. Raises InvalidArgument or NotFound.
     """
-    known = _read(must_be_private=False)
-    name = os.environ.get("PENSTOCK_CONTEXT") or known.current
-    return [*known.token(name).address.nodes] if name else []
+    contexts = _read(must_be_private=False)
+    name = os.environ.get("PENSTOCK_CONTEXT") or contexts.current
+    return [*contexts.token(name).address.nodes] if name else []
 
 
 def _read(must_be_private: bool) -> Contexts:
@@ -71,14 +71,16 @@ def _read(must_be_private: bool) -> Contexts:
         file = path()
     except InvalidArgument:
         return Contexts()
+
     try:
-        with file.open("rb") as opened:
-            if must_be_private and (mode := mode_if_open(os.fstat(opened.fileno()))):
+        with file.open("rb") as stream:
+            if must_be_private and (mode := mode_if_open(os.fstat(stream.fileno()))):
                 raise InvalidArgument(
                     f"{file} can be read by others (mode {mode})",
                     f"chmod 600 {file}; log in again if somebody may have read it",
                 )
-            content = parse_toml(text_of(opened.read(), str(file)))
+            content = parse_toml(text_of(stream.read(), str(file)))
+
         rows = content.get("contexts", {})
         tokens = {name: Token.parse(row["token"]) for name, row in rows.items()}
         published = {name: str(row["published"]) for name, row in rows.items() if "published" in row}

@@ -58,8 +58,8 @@ def read_published(url: str) -> Address:
     from urllib.request import urlopen
 
     try:
-        with urlopen(url, timeout=READ_S) as answer:
-            text = answer.read(SIZE_MAX).decode("ascii", "replace").strip()
+        with urlopen(url, timeout=READ_S) as response:
+            text = response.read(SIZE_MAX).decode("ascii", "replace").strip()
     except (OSError, ValueError, HTTPException) as error:
         raise NotFound(f"cannot read the address at {url}: {error}", "ask the person who publishes it") from error
     if not text.startswith(ADDRESS_PREFIX):
@@ -75,7 +75,7 @@ def nodes_at(endpoints: list[str], credentials: Credentials) -> dict[str, str]:
 
     This takes milliseconds.
     """
-    found: dict[str, str] = {}
+    node_keys: dict[str, str] = {}
     context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
     try:
         for endpoint in endpoints:
@@ -85,22 +85,23 @@ def nodes_at(endpoints: list[str], credentials: Credentials) -> dict[str, str]:
                 continue
             for key in dict.fromkeys(credentials.token.address.nodes.values()):
                 if _has_key(context, endpoint, key, credentials):
-                    found[endpoint] = key
+                    node_keys[endpoint] = key
                     break
     finally:
         context.destroy(linger=0)
-    return found
+    return node_keys
 
 
 def _has_key(context: zmq.Context[zmq.Socket[bytes]], endpoint: str, key: str, credentials: Credentials) -> bool:
     """Return whether the node at `endpoint` has this public key. A node with another key fails the handshake."""
-    node = context.socket(zmq.DEALER)
-    node.set(zmq.CURVE_PUBLICKEY, credentials.keys.public.encode())
-    node.set(zmq.CURVE_SECRETKEY, credentials.keys.secret.encode())
-    node.set(zmq.CURVE_SERVERKEY, key.encode())
-    node.set(zmq.IPV6, int(":" in parse(endpoint).host))
-    events = node.get_monitor_socket(sum(PROVEN) | sum(ENDED))
-    node.connect(endpoint)
+    socket = context.socket(zmq.DEALER)
+    socket.set(zmq.CURVE_PUBLICKEY, credentials.keys.public.encode())
+    socket.set(zmq.CURVE_SECRETKEY, credentials.keys.secret.encode())
+    socket.set(zmq.CURVE_SERVERKEY, key.encode())
+    socket.set(zmq.IPV6, int(":" in parse(endpoint).host))
+
+    events = socket.get_monitor_socket(sum(PROVEN) | sum(ENDED))
+    socket.connect(endpoint)
     try:
         while events.poll(PROBE_MS):
             event = socket_event(events.recv_multipart())
@@ -108,5 +109,5 @@ def _has_key(context: zmq.Context[zmq.Socket[bytes]], endpoint: str, key: str, c
                 return event.event in PROVEN
         return False
     finally:
-        node.disable_monitor()
-        node.close(linger=0)
+        socket.disable_monitor()
+        socket.close(linger=0)

@@ -19,20 +19,21 @@ NONE_HERE = 3  # the exit code of `penstock address` if there is no broker with 
 
 def address_behind(endpoint: str) -> Address:
     """Run `penstock address` through SSH, and return the result. Raises an error that explains any failure."""
-    way = read_ssh(endpoint)
+    ssh_target = read_ssh(endpoint)
     with TemporaryFile() as stderr:  # use a file, because a shared SSH connection would keep a pipe open
-        words = command(way, may_ask=True, verb="address")
-        asked = subprocess.run(words, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=stderr, check=False)
-        if asked.returncode:
-            if asked.returncode == NONE_HERE:
+        argv = command(ssh_target, may_ask=True, verb="address")
+        process = subprocess.run(argv, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=stderr, check=False)
+        if process.returncode:
+            if process.returncode == NONE_HERE:
                 raise NotFound(
                     f"there is no broker with users behind {endpoint}",
                     f"a broker without users needs no login: export PENSTOCK_ENDPOINT={endpoint}",
                 )
             stderr.seek(0)
-            why, error = failure(way, asked.returncode, stderr.read().decode(errors="replace"))
-            raise error or InvalidArgument(why, f"ask there: ssh {way.host} penstock address")
-    lines = asked.stdout.decode(errors="replace").splitlines()
+            reason, error = failure(ssh_target, process.returncode, stderr.read().decode(errors="replace"))
+            raise error or InvalidArgument(reason, f"ask there: ssh {ssh_target.host} penstock address")
+
+    lines = process.stdout.decode(errors="replace").splitlines()
     (line,) = [line for line in lines if line.startswith(ADDRESS_PREFIX)][-1:] or [""]
     address = Address.parse(line)
     if len(address.nodes) > 1:
@@ -48,4 +49,6 @@ def address_of(text: str) -> Address:
 
     `text` is an address, the URL of an address, or an SSH endpoint.
     """
-    return address_behind(to_reach(text)) if is_ssh(text) else address_in(text) or Address.parse(text)
+    if is_ssh(text):
+        return address_behind(to_reach(text))
+    return address_in(text) or Address.parse(text)

@@ -51,10 +51,10 @@ def log_in(address: str | Address, user: str, password: str, retry_for_ms: int =
 
     This takes half a second. Raises Unauthenticated for a wrong password or an unknown user, and Timeout or NoQuorum.
     """
-    fresh = new_keys()
+    new_pair = new_keys()
     with _with_password(address, user, password, retry_for_ms) as connection:
-        answer = connection.call("key_add", {"public": raw(fresh.public), "kind": LOGIN})
-        return Token(known_address(connection), fresh.secret, user, answer.body["expires_ms"], is_login=True)
+        reply = connection.call("key_add", {"public": raw(new_pair.public), "kind": LOGIN})
+        return Token(known_address(connection), new_pair.secret, user, reply.body["expires_ms"], is_login=True)
 
 
 def login(address: str, user: str, password: str) -> str:
@@ -146,50 +146,65 @@ def resolve(
 
     Raises InvalidArgument, and the errors of `log_in`.
     """
-    given = os.environ.get("PENSTOCK_ENDPOINT", "") if endpoint is None else endpoint
-    if isinstance(given, list | tuple) and len(given) == 1:
-        given = given[0]
-    if isinstance(given, str) and given.startswith(KEY_FILE):
-        return _of_key_file(given.removeprefix(KEY_FILE))
+    raw_endpoint = os.environ.get("PENSTOCK_ENDPOINT", "") if endpoint is None else endpoint
+    if isinstance(raw_endpoint, list | tuple) and len(raw_endpoint) == 1:
+        raw_endpoint = raw_endpoint[0]
+    if isinstance(raw_endpoint, str) and raw_endpoint.startswith(KEY_FILE):
+        return _of_key_file(raw_endpoint.removeprefix(KEY_FILE))
+
     endpoints, address = _read(endpoint, "endpoint")
     if endpoint is None and (text := os.environ.get("PENSTOCK_ENDPOINT", "").strip()):
         endpoints, address = _read(text, "PENSTOCK_ENDPOINT")
+
     if password is not None:
         if token is not None or not user:
             raise InvalidArgument("a password needs a user, and a token needs neither", NO_KEY)
         login = log_in(address or _address_of(endpoints), user, password, retry_for_ms)
         return [*login.address.nodes], replace(Credentials.of(login, "this login", LOG_IN), is_own=True)
+
     if token is not None:
         if user is not None:
             raise InvalidArgument("user and token are both given", "a token belongs to a user: give one of them")
-        found: Credentials | None = Credentials.of(Token.parse(token))
+        credentials: Credentials | None = Credentials.of(Token.parse(token))
     elif user is not None:
-        found = _login_of(user, endpoints, address)
+        credentials = _login_of(user, endpoints, address)
     else:
-        found = _found(endpoints, address)
-    if address is not None and (found is None or found.token.address.realm != address.realm):
+        credentials = _found(endpoints, address)
+
+    if address is not None and (credentials is None or credentials.token.address.realm != address.realm):
         raise InvalidArgument("this address needs a user", f"{NO_KEY}; or log in first: penstock login ADDRESS")
-    if found is None:
+    if credentials is None:
         refuse_coming(endpoints or [DEFAULT_ENDPOINT])
         return endpoints or [DEFAULT_ENDPOINT], None
-    before = found.token.address
+
+    token_address = credentials.token.address
     if address is None:
-        address = before if endpoints or not found.context else present(contexts.load(), found.context)
+        address = (
+            token_address if endpoints or not credentials.context else present(contexts.load(), credentials.context)
+        )
     if endpoints and token is None:
         # connect only to the nodes that the caller named
-        known = {each: before.nodes[each] for each in endpoints if each in before.nodes}
-        address = before._replace(nodes=known or nodes_at(endpoints, found))
+        listed_nodes = {
+            node_endpoint: token_address.nodes[node_endpoint]
+            for node_endpoint in endpoints
+            if node_endpoint in token_address.nodes
+        }
+        address = token_address._replace(nodes=listed_nodes or nodes_at(endpoints, credentials))
         if not address.nodes:
             return endpoints, None
     elif endpoints:
-        address = before._replace(nodes=_keys_at(endpoints, found))
-    if not address.nodes.keys() <= before.nodes.keys():
+        address = token_address._replace(nodes=_keys_at(endpoints, credentials))
+
+    if not address.nodes.keys() <= token_address.nodes.keys():
         address = address._replace(members_index=-1)  # -1 marks the stored list of nodes as out of date
-    return [*address.nodes], found.at(address)
+    return [*address.nodes], credentials.at(address)
 
 
 def _of_key_file(path: str) -> tuple[list[str], Credentials]:
-    """Return the way to the broker of `Executor.cluster`. The user's own tokens and logins stay free for the calls."""
+    """Return the endpoints and credentials for the broker of `Executor.cluster`.
+
+    The key comes from a file, so the calls can still use the user's own tokens and logins.
+    """
     try:
         with open(path) as file:
             token = Token.parse(file.read())
@@ -210,39 +225,39 @@ def _read(endpoint: str | Sequence[str] | None, name: str) -> tuple[list[str], A
     """
     if endpoint is None:
         return [], None
-    given = [endpoint] if isinstance(endpoint, str) or not isinstance(endpoint, Sequence) else list(endpoint)
-    if len(given) == 1 and isinstance(given[0], str) and (address := address_in(given[0])) is not None:
+    texts = [endpoint] if isinstance(endpoint, str) or not isinstance(endpoint, Sequence) else list(endpoint)
+    if len(texts) == 1 and isinstance(texts[0], str) and (address := address_in(texts[0])) is not None:
         return [], address
-    if not given:
+    if not texts:
         raise InvalidArgument(f"{name} is {endpoint!r}", f'give one or more such as "{EXAMPLE}"')
-    return [*dict.fromkeys(read_all(given, name, to_reach))], None
+    return [*dict.fromkeys(read_all(texts, name, to_reach))], None
 
 
-def _keys_at(endpoints: list[str], found: Credentials) -> dict[str, str]:
+def _keys_at(endpoints: list[str], credentials: Credentials) -> dict[str, str]:
     """Return the public key of the node at each endpoint.
 
     Nodes that joined after the token was created are left out, because the client learns their keys from the others.
     If the token has a single node, an endpoint given in its place gets its key, since the endpoint may be a tunnel.
     """
-    nodes = found.token.address.nodes
-    sole = next(iter(nodes.values())) if len(nodes) == 1 else None
-    tunnels = {each: sole for each in endpoints if is_ssh(each) or nodes.keys().isdisjoint(endpoints)}
-    keys = {each: key for each in endpoints if (key := nodes.get(each, tunnels.get(each))) is not None}
-    if unknown := [each for each in endpoints if each not in keys]:
-        keys |= nodes_at(unknown, found)
+    nodes = credentials.token.address.nodes
+    only_key = next(iter(nodes.values())) if len(nodes) == 1 else None
+    tunnels = {endpoint: only_key for endpoint in endpoints if is_ssh(endpoint) or nodes.keys().isdisjoint(endpoints)}
+    keys = {endpoint: key for endpoint in endpoints if (key := nodes.get(endpoint, tunnels.get(endpoint))) is not None}
+    if unknown := [endpoint for endpoint in endpoints if endpoint not in keys]:
+        keys |= nodes_at(unknown, credentials)
     if not keys:
         raise InvalidArgument(f"the token has no key for {unknown[0]}", f"add one of its nodes: {', '.join(nodes)}")
     return keys
 
 
-def present(known: contexts.Contexts, name: str) -> Address:
+def present(stored: contexts.Contexts, name: str) -> Address:
     """Return the current address of the broker that the stored login `name` belongs to.
 
     If none of the stored nodes answers, the address is downloaded from the URL at which it is published. Raises
     NotFound.
     """
-    address = known.token(name).address
-    url = known.published.get(name)
+    address = stored.token(name).address
+    url = stored.published.get(name)
     if url is None or any(map(mechanism_of, address.nodes)):
         return address
     published = read_published(url)
@@ -257,30 +272,32 @@ def _address_of(endpoints: list[str]) -> Address:
     for token in contexts.load().tokens.values():
         if not endpoints or token.address.nodes.keys() & {*endpoints}:
             return token.address
-    where = endpoints[0] if endpoints else DEFAULT_ENDPOINT
-    if is_ssh(where):
-        return address_behind(where)
+
+    endpoint = endpoints[0] if endpoints else DEFAULT_ENDPOINT
+    if is_ssh(endpoint):
+        return address_behind(endpoint)
     # Without the node's key, the login could go to an impostor. So do not log in, and probe the node only to choose the
     # error message.
     probe = Credentials.of(Token(Address("", {}), new_keys().secret))
-    raise mismatch(where, probe) or InvalidArgument(
-        f"{where} does not say which key the broker has",
+    raise mismatch(endpoint, probe) or InvalidArgument(
+        f"{endpoint} does not say which key the broker has",
         "give its address (penstock1:...), which `penstock address` shows on that machine",
     )
 
 
 def _login_of(user: str, endpoints: list[str], address: Address | None) -> Credentials:
     """Return this user's stored login for the broker, preferring the current context."""
-    known = contexts.load()
-    for name, token in sorted(known.tokens.items(), key=lambda item: item[0] != known.current):
+    stored = contexts.load()
+    for name, token in sorted(stored.tokens.items(), key=lambda item: item[0] != stored.current):
         nodes = token.address.nodes
         realm = token.address.realm
-        is_there = not endpoints or not nodes.keys().isdisjoint(endpoints)
-        if token.user == user and is_there and (address is None or address.realm == realm):
-            return _of_context(known, name)
-    where = f" at {endpoints[0]}" if endpoints else ""
+        has_endpoint = not endpoints or not nodes.keys().isdisjoint(endpoints)
+        if token.user == user and has_endpoint and (address is None or address.realm == realm):
+            return _of_context(stored, name)
+
+    location = f" at {endpoints[0]}" if endpoints else ""
     raise Unauthenticated(
-        f"{user} has not logged in{where}",
+        f"{user} has not logged in{location}",
         f"penstock login ADDRESS --user {user}; a broker without users needs no user",
     )
 
@@ -299,6 +316,7 @@ def _found(endpoints: list[str], address: Address | None) -> Credentials | None:
             ) from error
     if text:
         return Credentials.of(Token.parse(text), source)
+
     try:
         return _find_stored_login(address)
     except (InvalidArgument, NotFound) as error:
@@ -341,15 +359,15 @@ def endpoints_despite_login(endpoint: Sequence[str]) -> list[str] | None:
 
 def _find_stored_login(address: Address | None) -> Credentials | None:
     """Return the current login, or the login for `address`. Raises InvalidArgument or NotFound."""
-    known = contexts.load()
-    name = os.environ.get("PENSTOCK_CONTEXT") or known.current
-    if address is not None and (name not in known.tokens or known.tokens[name].address.realm != address.realm):
-        name = next((name for name, token in known.tokens.items() if token.address.realm == address.realm), "")
-    return _of_context(known, name) if name else None
+    stored = contexts.load()
+    name = os.environ.get("PENSTOCK_CONTEXT") or stored.current
+    if address is not None and (name not in stored.tokens or stored.tokens[name].address.realm != address.realm):
+        name = next((name for name, token in stored.tokens.items() if token.address.realm == address.realm), "")
+    return _of_context(stored, name) if name else None
 
 
-def _of_context(known: contexts.Contexts, name: str) -> Credentials:
-    token = known.token(name)
+def _of_context(stored: contexts.Contexts, name: str) -> Credentials:
+    token = stored.token(name)
     kind, remedy = ("key", LOG_IN) if token.is_login else ("token", "ask for a new token")
     return Credentials.of(token, f"the {kind} of context {name}", remedy, name)
 
@@ -360,12 +378,16 @@ def remember(connection: BaseConnection) -> None:
     session = connection.session
     if credentials is None:
         return
-    known = session.known_nodes
-    before = credentials.token.address
-    if known.members_index > before.members_index and (before.members_index >= 0 or session.endpoint in known.listed):
+
+    known_nodes = session.known_nodes
+    token_address = credentials.token.address
+    if known_nodes.members_index > token_address.members_index and (
+        token_address.members_index >= 0 or session.endpoint in known_nodes.listed
+    ):
         # The condition above keeps a one-time tunnel endpoint from being saved.
         with contextlib.suppress(OSError):  # If the file is read-only, the next connection learns the nodes again.
             _update(credentials, address=known_address(connection))
+
     if credentials.token.is_login and not session.read_only:
         connection.timers.append(Renewal(connection, credentials))
         with connection.lock:
@@ -381,8 +403,8 @@ class Renewal:
         self._follow(credentials.token.expires_ms or 0)
 
     def _follow(self, expires_ms: int) -> None:
-        left_ms = expires_ms - round(time.time() * 1000)
-        self.due_ms = self._connection.now_ms() + max(0, left_ms - RENEW_BEFORE_MS)
+        remaining_ms = expires_ms - round(time.time() * 1000)
+        self.due_ms = self._connection.now_ms() + max(0, remaining_ms - RENEW_BEFORE_MS)
 
     def tick(self, now_ms: int) -> None:
         self.due_ms = now_ms + RENEW_AGAIN_MS  # the time of the next attempt, in case this renewal fails
@@ -399,6 +421,6 @@ def _update(credentials: Credentials, **changes: Any) -> None:
     """Apply `changes` to the token of these credentials in contexts.toml, unless it has since been replaced."""
     name = credentials.context
     if name and contexts.load().tokens.get(name, credentials.token).secret == credentials.token.secret:
-        with contexts.changing() as known:
-            if name in known.tokens:
-                known.tokens[name] = known.tokens[name]._replace(**changes)
+        with contexts.changing() as stored:
+            if name in stored.tokens:
+                stored.tokens[name] = stored.tokens[name]._replace(**changes)

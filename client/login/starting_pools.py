@@ -43,7 +43,7 @@ def _names(endpoint: str) -> list[str]:
     """Return the names for an endpoint. Only the port of a TCP endpoint counts, since a host has many names."""
     if os.name == "nt":
         return []
-    scheme, _, place = endpoint.partition("://")
-    key = os.path.realpath(place) if scheme == "ipc" else place.rpartition(":")[2]
+    scheme, _, location = endpoint.partition("://")
+    key = os.path.realpath(location) if scheme == "ipc" else location.rpartition(":")[2]
     digest = sha256(os.fsencode(key)).hexdigest()[:32]
     return [f"penstock-starting-{os.getuid()}-{digest}-{slot}" for slot in range(SLOTS)]

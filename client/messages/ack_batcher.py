@@ -29,7 +29,7 @@ class Settlement:
     """One operation, such as ack or nack, on messages of one lease.
 
     `done` is true once the broker has replied, and `error` is set if it refused. One bad message makes the broker
-    refuse the whole request. The settlement is then split with `halves`, and is done when both halves are done.
+    refuse the whole request. The settlement is then split in halves, and is done when both halves are done.
     """
 
     __slots__ = (
@@ -97,16 +97,19 @@ class Settlement:
         if self.bodies is not None:
             first.bodies = self.bodies[:middle]
             second.bodies = self.bodies[middle:]
+
         for start, count in self.ranges:
-            mine = min(count, middle - first.count)
-            if mine > 0:
-                first.add([(start, mine)], None)
-            if count > mine:
-                second.add([(start + max(mine, 0), count - max(mine, 0))], None)
+            first_count = min(count, middle - first.count)
+            if first_count > 0:
+                first.add([(start, first_count)], None)
+            if count > first_count:
+                second.add([(start + max(first_count, 0), count - max(first_count, 0))], None)
+
         runs = sorted(self.runs, key=lambda run: run[0])
         if runs:
             for half in (first, second):
                 half.add_runs(runs, half.ranges)
+
         first.parent = second.parent = self
         self.open_halves = 2
         self.bodies = None
@@ -126,6 +129,7 @@ class Settlement:
         self.runs = []
         if self.spans is not None:
             self.spans.end(self.error)
+
         parent = self.parent
         if parent is not None:
             parent.error = parent.error or self.error
@@ -136,13 +140,13 @@ class Settlement:
 
 def joined(ranges: Sequence[Range]) -> list[Range]:
     """Return the ranges in the same order, with adjacent ranges merged."""
-    found: list[Range] = []
+    merged: list[Range] = []
     for first, count in ranges:
-        if found and found[-1][0] + found[-1][1] == first:
-            found[-1] = (found[-1][0], found[-1][1] + count)
+        if merged and merged[-1][0] + merged[-1][1] == first:
+            merged[-1] = (merged[-1][0], merged[-1][1] + count)
         else:
-            found.append((first, count))
-    return found
+            merged.append((first, count))
+    return merged
 
 
 class AckBatcher:
@@ -175,11 +179,12 @@ class AckBatcher:
             settlement = Settlement(op, lease, args, None if bodies is None else [])
             self._latest[key] = settlement
             self.gathered.append(settlement)
-        before = settlement.count
+
+        count_before = settlement.count
         settlement.add(ranges, bodies)
         if runs:
             settlement.add_runs(runs, ranges)
-        self._messages += settlement.count - before
+        self._messages += settlement.count - count_before
         return settlement
 
     def due(self) -> bool:

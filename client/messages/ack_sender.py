@@ -139,15 +139,16 @@ class AckSender:
         """
         delivery, first, end = run
         settlements: list[Settlement] = []
-        settled = 0
+        settled_count = 0
         for start, stop in delivery.settle(first, end):
-            settled += stop - start
-            mine = None if bodies is None else bodies[start - first : stop - first]
-            settlements += self._gather(op, delivery, start, stop, args, mine)
-        if settled < end - first:
-            failed = Settlement(op, delivery.lease, args)
-            failed.end(delivery.why_lost(first))
-            settlements.append(failed)
+            settled_count += stop - start
+            run_bodies = None if bodies is None else bodies[start - first : stop - first]
+            settlements += self._gather(op, delivery, start, stop, args, run_bodies)
+
+        if settled_count < end - first:
+            failure = Settlement(op, delivery.lease, args)
+            failure.end(delivery.why_lost(first))
+            settlements.append(failure)
         return settlements
 
     def complete_with(
@@ -157,14 +158,14 @@ class AckSender:
 
         If the broker refuses the request, the application can settle the message again.
         """
-        bodies = [body for some in outputs.values() for body in some]
-        counts = [[queue, len(some)] for queue, some in outputs.items() if some]
+        bodies = [body for queue_bodies in outputs.values() for body in queue_bodies]
+        counts = [[queue, len(queue_bodies)] for queue, queue_bodies in outputs.items() if queue_bodies]
         settlement = Settlement("complete", delivery.lease, {"outputs": counts}, [])
         if not delivery.settle(index, index + 1):
             settlement.end(delivery.why_lost(index))
             return settlement
 
-        def answered(request: Request) -> None:
+        def on_reply(request: Request) -> None:
             if request.error is not None and not isinstance(request.error, (LeaseLost, SessionExpired)):
                 delivery.unsettle(index)
                 delivery.consumer.keep(delivery)
@@ -178,7 +179,7 @@ class AckSender:
         self._acks.requests_open += 1
         at_exit.unfinished.add(self)
         payload = wire.pack_payload(settlement.bodies or [])
-        self.connection.ask(Request("complete", settlement.request_args(), payload, then=answered))
+        self.connection.ask(Request("complete", settlement.request_args(), payload, then=on_reply))
         return settlement
 
     def report(self, message: BaseMessage, op: str, args: Mapping[str, Any]) -> Settlement:
@@ -188,8 +189,8 @@ class AckSender:
         if delivery.lost_why or message.cancelled:
             settlement.end(delivery.why_lost(message._index))
             return settlement
-        asked = {"lease": delivery.lease, "offset": message.offset, **args}
-        self.connection.ask(self.REQUEST(op, asked, then=lambda request: settlement.end(request.error)))
+        request_args = {"lease": delivery.lease, "offset": message.offset, **args}
+        self.connection.ask(self.REQUEST(op, request_args, then=lambda request: settlement.end(request.error)))
         return settlement
 
     def release(self, lease: int, ranges: Sequence[Range]) -> None:
@@ -207,7 +208,7 @@ class AckSender:
             settlement.end(delivery.why_lost(0))
             return settlement
 
-        def extended(request: Request) -> None:
+        def on_extended(request: Request) -> None:
             for lease, first, count in request.body.get("cancelled", ()):
                 if lease == delivery.lease:
                     delivery.consumer.cancel(delivery, first, count)
@@ -218,7 +219,7 @@ class AckSender:
                 settlement.end(request.error)
 
         args = {"leases": [delivery.lease], "lease_ms": lease_ms or self._lease_ms}
-        self.connection.ask(Request("extend", args, then=extended))
+        self.connection.ask(Request("extend", args, then=on_extended))
         return settlement
 
     def send_open(self) -> None:
@@ -240,12 +241,14 @@ class AckSender:
 
         Errors that a receipt has already raised are left out.
         """
-        unseen = [each for each in self.refused if not each.root.error_seen]
+        unseen = [settlement for settlement in self.refused if not settlement.root.error_seen]
         self.refused = {}
-        if not unseen or (first := unseen[0].error) is None:
+        if not unseen or (first_error := unseen[0].error) is None:
             return None
         count = sum(settlement.count for settlement in unseen)
-        return type(first)(f"{count} messages of {self._queue!r} could not be settled: {first.message}", first.hint)
+        return type(first_error)(
+            f"{count} messages of {self._queue!r} could not be settled: {first_error.message}", first_error.hint
+        )
 
     # -- requests --------------------------------------------------------------------------------------------------
 
@@ -264,10 +267,10 @@ class AckSender:
         if bodies is None or sum(map(len, bodies)) < GATHER_BYTES:
             settlements = [add(op, lease, args, delivery.offsets(first, end), bodies, delivery.runs)]
         else:  # split large results, because one request could exceed the broker's size limit
-            places = range(first, end)
+            indexes = range(first, end)
             settlements = [
-                add(op, lease, args, delivery.offsets(at, at + 1), [body], delivery.runs)
-                for at, body in zip(places, bodies, strict=True)
+                add(op, lease, args, delivery.offsets(index, index + 1), [body], delivery.runs)
+                for index, body in zip(indexes, bodies, strict=True)
             ]
         if self.connection.tracing is not None:
             self._trace(self.connection.tracing, settlements, delivery, first, end)
@@ -278,11 +281,11 @@ class AckSender:
     ) -> None:
         """Attach tracing spans to `settlements`, which has either one item for all messages or one item per message."""
         size = (end - first) // len(settlements)
-        for place, settlement in zip(range(first, end, size), settlements, strict=True):
+        for start, settlement in zip(range(first, end, size), settlements, strict=True):
             if settlement.spans is None:
                 settlement.spans = tracing.settle(settlement.op, delivery.queue)
             if delivery.headers is not None:
-                settlement.spans.add(delivery.headers[place : place + size])
+                settlement.spans.add(delivery.headers[start : start + size])
 
     def _send(self, settlement: Settlement) -> None:
         payload = None if settlement.bodies is None else wire.pack_payload(settlement.bodies)
@@ -308,7 +311,7 @@ class AckSender:
     def _probe(self, settlement: Settlement, error: LeaseLost) -> None:
         """Ask the broker whether the whole lease has ended. If it has not, split the refused request and retry."""
 
-        def probed(request: Request) -> None:
+        def on_probed(request: Request) -> None:
             if request.error is None and request.body["lost"]:
                 self._on_lost(settlement.lease)
             elif request.error is None and settlement.count > 1:
@@ -317,7 +320,7 @@ class AckSender:
             self._end(settlement, error)
 
         args = {"leases": [settlement.lease], "lease_ms": self._lease_ms}
-        self.connection.ask(Request("extend", args, then=probed))
+        self.connection.ask(Request("extend", args, then=on_probed))
 
     def _split(self, settlement: Settlement) -> None:
         self._acks.requests_open += 1  # the two halves replace one request, so one more request is in flight
@@ -339,6 +342,7 @@ class AckSender:
                 log.warning("%s of %d messages of %r failed: %s", settlement.op, settlement.count, self._queue, error)
         elif error is None and settlement.op == "complete":
             self.completed += settlement.count
+
         settlement.end(error)
         self.push_if_due()
         if self.is_answered:

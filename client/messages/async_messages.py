@@ -67,6 +67,7 @@ def _with_room(
             self._connection.check_loop()
         if SENDER.get().ident != id(task):
             find_sender(id(task))
+
         receipt = method(self, *args, **kwargs)
         if self._batcher.is_crowded or (self._batcher.parked and not self._has_room()):
             await self._run(self._room())
@@ -77,8 +78,8 @@ def _with_room(
             await asyncio.sleep(0)
         return receipt
 
-    sending: Callable[Concatenate[Any, P], Coroutine[Any, Any, AsyncReceipt]] = own(method, call, AsyncReceipt)
-    return sending
+    async_method: Callable[Concatenate[Any, P], Coroutine[Any, Any, AsyncReceipt]] = own(method, call, AsyncReceipt)
+    return async_method
 
 
 class AsyncProducer(AsyncMethods, BaseProducer[AsyncReceipt], AsyncClosing):
@@ -155,8 +156,8 @@ class AsyncConsumer(AsyncMethods, BaseConsumer[AsyncMessage, AsyncAckReceipt], A
     async def receive_many(self, limit: int, timeout: Duration | None = None) -> list[AsyncMessage]:
         if self._connection.request_turn():
             await asyncio.sleep(0)  # No message has been taken yet, so a cancellation loses none.
-        given: Any = Consumer.receive_many(self, limit, timeout)  # type: ignore[arg-type]  # as in `awaited`
-        messages: list[AsyncMessage] = given if type(given) is list else await given
+        result: Any = Consumer.receive_many(self, limit, timeout)  # type: ignore[arg-type]  # as in `awaited`
+        messages: list[AsyncMessage] = result if type(result) is list else await result
         return messages
 
     @like(Consumer.receive)

@@ -50,7 +50,7 @@ def register() -> None:
     if not _is_registered:
         _is_registered = True
         process: Any = sys.modules.get("multiprocessing.process")
-        # Another thread may still be importing that module. A child process would have it whole.
+        # Another thread may still be importing that module. In a child process, the import would be complete.
         if getattr(process, "parent_process", lambda: None)() is not None:
             # child processes of `multiprocessing` do not run `atexit` handlers
             from multiprocessing.util import Finalize

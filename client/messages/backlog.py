@@ -23,11 +23,13 @@ class Backlog:
     def add(self, tracked: TrackedBatch, now_ms: int) -> None:
         tracked.parked_ms = now_ms
         tracked.owner._park(tracked.batch)
+
         # A review for every batch would take quadratic time.
         if self._kept_bytes >= self._review_bytes or not self.weights:
-            self._kept = {each for each in self._kept if each.is_kept()}
-            self._kept_bytes = sum(self.weights[each] for each in self._kept)
+            self._kept = {batch for batch in self._kept if batch.is_kept()}
+            self._kept_bytes = sum(self.weights[batch] for batch in self._kept)
             self._review_bytes = self._kept_bytes * 5 // 4
+
         self.weights[tracked] = weight = tracked.batch.size + BATCH_OVERHEAD
         self._kept.add(tracked)
         self._kept_bytes += weight

@@ -73,6 +73,7 @@ class BaseConsumer(Generic[M, R], metaclass=HidingGuesses):
         lease_ms = duration_ms(lease, "lease")
         if lease_ms == 0:
             raise InvalidArgument(f"lease is {lease!r}", "give a duration that is long enough to process a message")
+
         self.group = group
         self.take_from(queue, tasks)
         self.room = room
@@ -81,6 +82,7 @@ class BaseConsumer(Generic[M, R], metaclass=HidingGuesses):
         self._lock = connection.lock
         self._stopped = False
         self._closed = False
+
         self._ack_sender = self._SENDER(connection, self.queue, group, lease_ms, self._lose_lease)
         self._prefetcher = self._PREFETCHER(
             self, connection, self._ack_sender, self._source_args, lease_ms, prefetch, renew
@@ -165,12 +167,12 @@ class BaseConsumer(Generic[M, R], metaclass=HidingGuesses):
     def _source_args(self) -> dict[str, Any]:
         """Return the arguments of a pull request that select the queues, the tasks and the resource limits."""
         sources = self._sources
-        is_known = self._connection.session.revision >= ROOM_REVISION
-        room = {} if self._room is None or not is_known else {"room": self._room}
+        supports_room = self._connection.session.revision >= ROOM_REVISION
+        room_args = {} if self._room is None or not supports_room else {"room": self._room}
         if len(sources) > 1:
-            return {"queues": [[queue, self.group, tasks] for queue, tasks in sources.items()], **room}
+            return {"queues": [[queue, self.group, tasks] for queue, tasks in sources.items()], **room_args}
         ((queue, tasks),) = sources.items()
-        return {"queue": queue, "group": self.group, **room} | ({} if tasks is None else {"tasks": tasks})
+        return {"queue": queue, "group": self.group, **room_args} | ({} if tasks is None else {"tasks": tasks})
 
     @property
     def lost(self) -> int:
@@ -256,20 +258,22 @@ class BaseConsumer(Generic[M, R], metaclass=HidingGuesses):
         if self._held.count and timeout_s is None and not (yield Wait(ready, self._connection.retry_for_ms / 1000)):
             with self._lock:
                 self._held.hasten(is_final=True)
-        in_time: bool = yield Wait(ready, timeout_s)
-        return in_time
+        is_ready: bool = yield Wait(ready, timeout_s)
+        return is_ready
 
     def _flush(self, timeout: Duration | None) -> Steps[None]:
         timeout_s = Deadline(timeout).timeout_s
         if not (yield from self._settle_until(lambda: self._held.is_answered, timeout_s)):
             raise timed_out(f"the replies for {self._name()}", timeout_s)
+
         with self._lock:
             prefetcher = self._prefetcher
-            lost = prefetcher.lost_error
+            lost_error = prefetcher.lost_error
             prefetcher.lost_error = None
-            refusal = self._held.error
+            held_error = self._held.error
             self._held.error = None
-            error = self._ack_sender.refusal() or lost or (None if self._closed else refusal)
+            error = self._ack_sender.refusal() or lost_error or (None if self._closed else held_error)
+
         if error is not None:
             raise error
 
@@ -315,11 +319,13 @@ class BaseConsumer(Generic[M, R], metaclass=HidingGuesses):
         _, clock, receiver, _ = take = delivery.take_of(first)
         if end - first == 1 or take is delivery.take_of(end - 1):
             return tracker.find_outputs(clock, (receiver,))
-        return tracker.find_outputs(clock, (*dict.fromkeys(delivery.take_of(at)[2] for at in range(first, end)),))
+        return tracker.find_outputs(clock, (*dict.fromkeys(delivery.take_of(index)[2] for index in range(first, end)),))
 
     def _note_release(self, delivery: Delivery, first: int, end: int) -> None:
         if (tracker := self._prefetcher.tracker) is not None and tracker.has_sends:
-            tracker.note_release(delivery.take_of(first)[1], {delivery.take_of(at)[2] for at in range(first, end)})
+            tracker.note_release(
+                delivery.take_of(first)[1], {delivery.take_of(index)[2] for index in range(first, end)}
+            )
 
     def _find_oldest(self, trail: Trail | None) -> int | None:
         return self._prefetcher.find_oldest(trail)
@@ -371,13 +377,14 @@ class BaseConsumer(Generic[M, R], metaclass=HidingGuesses):
         settlements: list[Settlement | Hold] = []
         ack_sender = self._ack_sender
         leases = self._prefetcher.open
+
         with self._lock:
-            at = 0
+            body_index = 0
             for run in runs_of(messages):
                 delivery, first, end = run
                 self._check_mine(delivery)
                 count = end - first
-                results = None if bodies is None else bodies[at : at + count]
+                results = None if bodies is None else bodies[body_index : body_index + count]
                 if op in ("ack", "complete") and (outputs := self._find_outputs(delivery, first, end)):
                     settlements += self._held.add(run, outputs, results)
                 else:
@@ -386,7 +393,7 @@ class BaseConsumer(Generic[M, R], metaclass=HidingGuesses):
                     settlements += ack_sender.settle(op, run, args, results)
                 if delivery.left == 0 and not delivery.lost_why and not ack_sender.needs(delivery):
                     leases.pop(delivery.lease, None)
-                at += count
+                body_index += count
             ack_sender.push_if_due()
         return self.RECEIPT(self, settlements)
 

@@ -148,20 +148,22 @@ class Batch:
     def find_shared_options(self) -> Mapping[str, Any] | None:
         """Return what batches must have in common to share a request, or None if this batch needs its own."""
         options = {**self.properties(), "ids": bool(self.ids)}
-        is_own = self.is_checked or self.span is not None or "once" in options or list in map(type, options.values())
-        return None if is_own else options
+        needs_own_request = (
+            self.is_checked or self.span is not None or "once" in options or list in map(type, options.values())
+        )
+        return None if needs_own_request else options
 
 
 def join_batches(batches: Sequence[Batch]) -> Batch:
     """Return a new batch with the messages of batches that can share a request."""
-    ids = [id for each in batches for id in each.ids]
+    ids = [id for batch in batches for id in batch.ids]
     joined = Batch(Shape({**batches[0].properties(), **({"ids": ids} if ids else {})}))
-    joined.size = sum(each.size for each in batches)
+    joined.size = sum(batch.size for batch in batches)
     joined.is_one_send = True
-    for each in batches:
-        joined.bodies += each.bodies
-    if any(each.headers for each in batches):
-        joined.headers = [it for each in batches for it in each.all_headers() or [None] * len(each.bodies)]
+    for batch in batches:
+        joined.bodies += batch.bodies
+    if any(batch.headers for batch in batches):
+        joined.headers = [header for batch in batches for header in batch.all_headers() or [None] * len(batch.bodies)]
     return joined
 
 
@@ -249,11 +251,11 @@ class Share:
     @property
     def is_open(self) -> bool:
         """Whether the batch is unanswered, or a sender does not know of its refusal."""
-        return not self.tracked.batch.done or not all(each.is_told for each in self.find_refusals())
+        return not self.tracked.batch.done or not all(refusal.is_told for refusal in self.find_refusals())
 
 
 class Refusal(NamedTuple):
-    """The final refusal of the message at `place` in a batch."""
+    """The final refusal of the message at `message_index` in a batch."""
 
     share: Share
     place: int
@@ -285,7 +287,7 @@ class TrackedBatch:
         self.lane = lane
         batch.tracked = self
         self.shares: list[Share] = []
-        self.listeners: list[Callable[[TrackedBatch], None]] = []  # Each is called once, with the next news.
+        self.listeners: list[Callable[[TrackedBatch], None]] = []  # Each is called once, at the batch's next change.
         self.receipts: list[ref[object]] = []
         self.parts: list[Part] = []
         self.sequels: list[TrackedBatch] = []  # Later batches with outputs of an input that was released.
@@ -322,11 +324,13 @@ class TrackedBatch:
         self.cursor += count
 
     def find_part(self, index: int) -> Part | None:
-        """Return the outcome of a message in `parts`, if it has one. For `send_many`, return the gravest outcome."""
+        """Return the outcome of a message in `parts`, if it has one. For `send_many`, return the worst outcome."""
         if self.batch.is_one_send:
             parts = self.parts if self.batch.done else ()
-            return min(parts, key=lambda it: (it.error is None, isinstance(it.error, AlreadyExists)), default=None)
-        return self.parts[bisect_right(self.parts, index, key=lambda it: it.end)] if index < self.cursor else None
+            return min(
+                parts, key=lambda part: (part.error is None, isinstance(part.error, AlreadyExists)), default=None
+            )
+        return self.parts[bisect_right(self.parts, index, key=lambda part: part.end)] if index < self.cursor else None
 
     def tell(self, index: int) -> int | PenstockError:
         """Return the offset or the refusal of a message in a finished batch, for the application."""

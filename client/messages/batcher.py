@@ -64,6 +64,7 @@ class Batcher:
         batch.sent = True
         self._sent_count += 1
         batch.number = self._sent_count
+
         is_alone = not self.in_flight
         self.in_flight[batch] = None
         self.in_flight_bytes += batch.size
@@ -77,8 +78,8 @@ class Batcher:
         self._count()
 
     def _count(self) -> None:
-        on_the_way = len(self.in_flight) - len(self.parked)
-        self.is_crowded = on_the_way >= IN_FLIGHT_MAX or self.in_flight_bytes >= IN_FLIGHT_BYTES
+        active_count = len(self.in_flight) - len(self.parked)
+        self.is_crowded = active_count >= IN_FLIGHT_MAX or self.in_flight_bytes >= IN_FLIGHT_BYTES
 
     def answered(self, batch: Batch, offset: int, log_index: int, error: PenstockError | None) -> None:
         """Record the broker's reply, and free the batch's messages, since a receipt may keep the batch alive."""
@@ -89,9 +90,11 @@ class Batcher:
             self.in_flight_bytes -= batch.size
         if self.is_crowded:
             self._count()
+
         may_be_stored = offset >= 0 or not isinstance(error, NEVER_STORED)
         if may_be_stored and batch.number > self.last_stored:
             self.last_stored = batch.number
+
         batch.bodies = []
         batch.headers = None
         batch.shape = None

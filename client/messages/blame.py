@@ -31,7 +31,7 @@ def may_be_fault_of_message(error: BaseException, sources: Container[str], of_an
     """
     match error:
         case BaseExceptionGroup():
-            return any(may_be_fault_of_message(each, sources, of_any) for each in error.exceptions)
+            return any(may_be_fault_of_message(inner, sources, of_any) for inner in error.exceptions)
         case errors.PenstockError() if error._blames_input is not None and (error._blames_input or not of_any):
             return error._blames_input
         case errors.NotFound() | errors.PermissionDenied():

@@ -297,12 +297,15 @@ class Consumer(SyncMethods, BaseConsumer[Message, AckReceipt], Closing):
         self._check()
         packed = values.pack(result)
         outputs = checked_outputs(outputs)
+
         with self._lock:
             delivery = message._delivery
             index = message._index
             self._check_mine(delivery)
-            if sent := self._find_outputs(delivery, index, index + 1):
-                receipt = self.RECEIPT(self, self._held.add((delivery, index, index + 1), sent, [packed], outputs))
+            if pending_sends := self._find_outputs(delivery, index, index + 1):
+                receipt = self.RECEIPT(
+                    self, self._held.add((delivery, index, index + 1), pending_sends, [packed], outputs)
+                )
             else:
                 receipt = self.RECEIPT(self, [self._ack_sender.complete_with(delivery, index, packed, outputs)])
             self._unsettled.receipts[delivery, index] = receipt
@@ -324,15 +327,17 @@ class Consumer(SyncMethods, BaseConsumer[Message, AckReceipt], Closing):
 
     def log(self, message: BaseMessage, *lines: str) -> AckReceipt:
         """Add lines to a job's log, which keeps the latest 1,000 lines, up to 64 KiB. Returns a receipt."""
-        return self._report(message, "job_log", {"lines": [checked_text(it, "one of the lines", None) for it in lines]})
+        return self._report(
+            message, "job_log", {"lines": [checked_text(line, "one of the lines", None) for line in lines]}
+        )
 
     def complete_many(self, messages: Sequence[BaseMessage], results: Sequence[Any]) -> AckReceipt:
         """Acknowledge several jobs, store one result for each, and return one receipt.
 
         If a result cannot be sent, `InvalidArgument` or `TooLarge` is raised, and no job is acknowledged.
         """
-        unread = results if type(results) is list else iterable(results, "results", "one for each message")
-        packed = [*map(values.pack, unread)]
+        result_iterable = results if type(results) is list else iterable(results, "results", "one for each message")
+        packed = [*map(values.pack, result_iterable)]
         return self.complete_packed_many(messages, packed)
 
     def complete_packed_many(self, messages: Sequence[BaseMessage], results: Sequence[bytes]) -> AckReceipt:

@@ -50,12 +50,12 @@ class Event:
     @classmethod
     def from_body(cls, body: Mapping[str, Any]) -> Event:
         """Build an instance from the broker's reply. For internal use."""
-        more = dict(body)
-        type = more.pop("type")
-        at = more.pop("at_ms") / 1000
-        cursor = more.pop("cursor")
-        del more["index"]
-        return cls(type, at, cursor, more.pop("queue", None), more.pop("first", 0), more.pop("count", 0), more)
+        fields = dict(body)
+        type = fields.pop("type")
+        at = fields.pop("at_ms") / 1000
+        cursor = fields.pop("cursor")
+        del fields["index"]
+        return cls(type, at, cursor, fields.pop("queue", None), fields.pop("first", 0), fields.pop("count", 0), fields)
 
 
 class EventStream(Stream[Event]):
@@ -63,8 +63,8 @@ class EventStream(Stream[Event]):
 
     def __init__(self, patterns: str | Iterable[str], after: str | None, about: str | None) -> None:
         super().__init__()
-        one = isinstance(patterns, str) or not isinstance(patterns, Iterable)
-        self.patterns = [patterns] if one else list(patterns)
+        is_single = isinstance(patterns, str) or not isinstance(patterns, Iterable)
+        self.patterns = [patterns] if is_single else list(patterns)
         if not self.patterns or not all(isinstance(pattern, str) for pattern in self.patterns):
             raise InvalidArgument(
                 f"patterns is {patterns!r:.80}", 'give strings such as "job.*", or "*" for everything'
@@ -77,18 +77,19 @@ class EventStream(Stream[Event]):
     def begin(self) -> Steps[None]:
         """If the watch starts at "now", fetch the current cursor, so that no event before the first read is skipped."""
         if self.cursor == "now":
-            answer = yield Request("watch", {**self._args, "after": "now", "limit": 1})
-            self.cursor = str(answer.body["next"])
+            reply = yield Request("watch", {**self._args, "after": "now", "limit": 1})
+            self.cursor = str(reply.body["next"])
 
     def more(self, wait_ms: int) -> Steps[list[Event]]:
         args = {**self._args, "after": self.cursor, "limit": ITEMS_MAX, "wait_ms": wait_ms}
         request = Request("watch", args, wait_ms=wait_ms)
         if not self.park(request):
             return []
+
         body = (yield request).body
-        lost = [Event(DROPPED, time.time(), self.cursor or "", count=None)] if body["dropped"] else []
+        drop_events = [Event(DROPPED, time.time(), self.cursor or "", count=None)] if body["dropped"] else []
         self.cursor = str(body["next"])
-        return lost + [Event.from_body(event) for event in body["events"]]
+        return drop_events + [Event.from_body(event) for event in body["events"]]
 
 
 def subject_of(about: str) -> dict[str, Any]:

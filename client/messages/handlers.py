@@ -56,6 +56,7 @@ class Handling:
                 f"the handler has returned {shown(value)} instead of finishing its work",
                 f"to handle several messages at once, call run() in several threads or tasks; {FOR_ASYNCIO}",
             )
+
         self._failed.clear()
         self.pause_s = 0.0
         self._was_put_off = False
@@ -66,25 +67,29 @@ class Handling:
         with self._consumer._lock:
             self._consumer._held.decide(error)  # The program has not dealt with a refusal that ended its handler.
         delay_ms = _find_delay_ms(error)
-        was_put_off = self._was_put_off
+        was_postponed = self._was_put_off
         self._was_put_off = delay_ms is not None
+
         if isinstance(error, Exception) and may_be_fault_of_message(error, self._consumer._sources):
-            share = RETRY_SHARE if message.id in self._failed else 1
+            pause_factor = RETRY_SHARE if message.id in self._failed else 1
             if len(self._failed) < FAILED_MAX:
                 self._failed.add(message.id)
-            self.pause_s = share * PAUSES_S[min(len(self._failed), len(PAUSES_S)) - 1]
-            pause = f"; several messages have failed in a row, so the consumer pauses for {self.pause_s:.2g} s"
+            self.pause_s = pause_factor * PAUSES_S[min(len(self._failed), len(PAUSES_S)) - 1]
+            pause_text = f"; several messages have failed in a row, so the consumer pauses for {self.pause_s:.2g} s"
             name = f"{message.id} (attempt {message.attempt})"
-            log.error("the handler has failed on message %s%s", name, pause if self.pause_s else "", exc_info=error)
+            log.error(
+                "the handler has failed on message %s%s", name, pause_text if self.pause_s else "", exc_info=error
+            )
             self._settle("nack", message, error)
             return True
+
         self._settle("release", message, delay_s=delay_ms / 1000 if delay_ms else None)
-        is_passing = _is_passing(error)
+        is_transient = _is_passing(error)
         # Several in a row suggest a rate limit, against which the loop must not try all its messages.
-        if is_passing and (was_put_off or delay_ms is None):
+        if is_transient and (was_postponed or delay_ms is None):
             log.warning("the handler of message %s was stopped, which counts as no failure: %s", message.id, error)
             self.pause_s = min(max(2 * self.pause_s, PAUSES_S[1]), PAUSES_S[-1])
-        return is_passing
+        return is_transient
 
     def pause(self) -> Steps[None]:
         yield Wait(lambda: self._consumer._stopped or self._consumer.closed, self.pause_s)
@@ -102,7 +107,9 @@ class Handling:
 def _find_delay_ms(error: BaseException) -> int | None:
     """Return the delay of a `RetryLater`, or the longest delay in a group of exceptions."""
     if isinstance(error, BaseExceptionGroup):
-        return max((each for each in map(_find_delay_ms, error.exceptions) if each is not None), default=None)
+        return max(
+            (delay_ms for delay_ms in map(_find_delay_ms, error.exceptions) if delay_ms is not None), default=None
+        )
     return getattr(error, "_delay_ms", None) if isinstance(error, errors.Interrupted) else None
 
 

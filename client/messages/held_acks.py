@@ -25,7 +25,7 @@ from .refusals import LOOK_MS
 from .tracked_sends import Outputs, Receiver
 
 HELD_MAX: Final = 10_000  # With this many held acks, a consumer hands over no further messages.
-UNWATCHED_MS: Final = 50  # This replaces LOOK_MS if the application has no receipt for a refused message.
+UNWATCHED_MS: Final = 50  # This replaces `LOOK_MS` if the application has no receipt for a refused message.
 RELEASED: Final = "goes back to its queue without a failure, because what was sent for it was refused"
 FAILED: Final = "has failed, because what was sent for it cannot be stored"
 SUSPECTED: Final = "will be delivered again, to find out for which message an output was sent that cannot be stored"
@@ -36,7 +36,7 @@ log = logging.getLogger("penstock")
 class Hold:
     """A held ack, or completion with `results`, of the messages at the indexes [first, end) of a delivery.
 
-    To a receipt, it stands for the `settlements` that it will become. `atomic` has the `outputs` of `complete`.
+    To a receipt, it represents the `settlements` that it will become. `atomic_outputs` has the `outputs` of `complete`.
     """
 
     __slots__ = ("atomic", "delivery", "end", "first", "outputs", "results", "settlements")
@@ -54,7 +54,7 @@ class Hold:
 
     @property
     def done(self) -> bool:
-        return bool(self.settlements) and all(each.done for each in self.settlements)
+        return bool(self.settlements) and all(settlement.done for settlement in self.settlements)
 
 
 class HeldAcks:
@@ -74,7 +74,7 @@ class HeldAcks:
         self.error: PenstockError | None = None
         self._holds: dict[Hold, None] = {}
         self._refused: list[Hold] = []
-        self._pending: dict[TrackedBatch, list[Hold]] = {}  # The calls that wait for news about each batch.
+        self._pending: dict[TrackedBatch, list[Hold]] = {}  # The calls that wait for a change of each batch.
         # Python sets `last_value` if the program is exiting with an exception.
         self._alarm = Alarm(
             self.connection, lambda: self.decide(vars(sys).get("last_value") if self._is_exiting else None)
@@ -88,29 +88,30 @@ class HeldAcks:
         run: tuple[Delivery, int, int],
         outputs: Outputs,
         results: Sequence[bytes] | None,
-        atomic: Mapping[str, Sequence[bytes]] | None = None,
+        atomic_outputs: Mapping[str, Sequence[bytes]] | None = None,
     ) -> list[Hold | Settlement]:
         """Ack or complete a run of messages once their outputs are durable. Settled or lost messages fail at once."""
         delivery, first, end = run
-        found: list[Hold | Settlement] = []
-        missing = end - first
+        settlements: list[Hold | Settlement] = []
+        failed_count = end - first
         for start, stop in delivery.settle(first, end):
             if not delivery.held:
                 at_exit.unfinished.add(self)
                 self.connection.log_outages()
                 self.prefetcher.start_renewing()
             hold = Hold(delivery, start, stop, outputs, results and results[start - first : stop - first])
-            hold.atomic = atomic
+            hold.atomic = atomic_outputs
             self._holds[hold] = None
             self.count += stop - start
-            missing -= stop - start
+            failed_count -= stop - start
             delivery.held += 1
-            found.append(hold)
+            settlements.append(hold)
             if self._check(hold):
                 self.carry_out([hold])
-        if missing:
-            found.append(_make_failure(delivery, delivery.why_lost(first)))
-        return found
+
+        if failed_count:
+            settlements.append(_make_failure(delivery, delivery.why_lost(first)))
+        return settlements
 
     def _check(self, hold: Hold) -> bool:
         """Return whether a call may be sent. If not, arrange for it to be checked again."""
@@ -121,6 +122,7 @@ class HeldAcks:
                 pending.listeners.append(self._wake)
             self._pending[pending].append(hold)
             return False
+
         for share in outputs.shares:
             if share.tracked.parts:
                 refusal = next(outputs.find_refusals(), None)
@@ -130,28 +132,30 @@ class HeldAcks:
         return True
 
     def _wake(self, tracked: TrackedBatch) -> None:
-        """Send the acks that no longer have to wait, now that there is news about this batch."""
+        """Send the acks that no longer have to wait, now that the state of this batch has changed."""
         runs: list[list[Hold]] = []
-        last = None
+        previous = None
         for hold in filter(self._check, self._pending.pop(tracked)):
             if (
-                last
-                and last.delivery is hold.delivery
-                and last.end == hold.first
-                and last.results is hold.results is None
+                previous
+                and previous.delivery is hold.delivery
+                and previous.end == hold.first
+                and previous.results is hold.results is None
             ):
                 runs[-1].append(hold)
             else:
                 runs.append([hold])
-            last = hold
+            previous = hold
+
         for run in runs:
             self.carry_out(run)
         self.sender.push_if_due()
 
     def carry_out(self, run: list[Hold]) -> None:
         """Pass one completion, or the acks of consecutive messages, to the sender."""
-        for each in run:
-            each.outputs.note_ack()
+        for member in run:
+            member.outputs.note_ack()
+
         hold = run[0]
         if hold.atomic is not None and hold.results:
             hold.delivery.unsettle(hold.first)
@@ -167,10 +171,12 @@ class HeldAcks:
             hold.results = None
             hold.atomic = None
             del self._holds[hold]
+
         delivery = run[0].delivery
         delivery.held -= len(run)
         if not delivery.held and not delivery.left:
             self.prefetcher.drop(delivery)
+
         self.count -= run[-1].end - run[0].first
         if not self.count:
             self.limit = HELD_MAX
@@ -185,8 +191,8 @@ class HeldAcks:
 
     def count_kept(self) -> int:
         """Return how many held messages have an output whose receipt the application keeps."""
-        kept = (hold for hold in self._holds if any(share.tracked.is_kept() for share in hold.outputs.shares))
-        return sum(hold.end - hold.first for hold in kept)
+        holds = (hold for hold in self._holds if any(share.tracked.is_kept() for share in hold.outputs.shares))
+        return sum(hold.end - hold.first for hold in holds)
 
     def wait_for_room(self, timeout_s: float | None) -> Steps[bool]:
         """Wait until the consumer may hand over further messages, and return whether it may."""
@@ -216,7 +222,7 @@ class HeldAcks:
         self._alarm.set(LOOK_MS if refused.is_asked or refused.is_kept() else UNWATCHED_MS)
 
     def decide(self, crash: BaseException | None) -> None:
-        """Settle the messages that were put aside. An ack stands if the program saw the refusal and did not crash."""
+        """Settle the messages with refused outputs. An ack holds if the program saw the refusal and did not crash."""
         refused = self._refused
         self._refused = []
 
@@ -224,39 +230,46 @@ class HeldAcks:
             # Closing a producer at the end of many inputs merely cuts their wait short.
             return refusal.blames_input or ((refusal.is_told or len(refused) == 1) and self._has_caused(refusal, crash))
 
-        inputs = Counter[Refusal]()  # How many messages each refused output may belong to.
+        candidate_counts = Counter[Refusal]()  # How many messages each refused output may belong to.
         if refused:
             for hold in self._holds:
-                inputs.update(filter(is_blamed, hold.outputs.find_refusals()))
-        returned = dict[str, list[Hold]]()
+                candidate_counts.update(filter(is_blamed, hold.outputs.find_refusals()))
+
+        holds_by_reason = dict[str, list[Hold]]()
         for hold in refused:
-            unseen = [each for each in hold.outputs.find_refusals() if crash is not None or not each.is_told]
-            if not unseen:
+            unreported = [
+                refusal for refusal in hold.outputs.find_refusals() if crash is not None or not refusal.is_told
+            ]
+            if not unreported:
                 self.carry_out([hold])
                 continue
-            cause = min(unseen, key=lambda each: (each not in inputs, inputs[each]))
+
+            cause = min(unreported, key=lambda refusal: (refusal not in candidate_counts, candidate_counts[refusal]))
             delivery = hold.delivery
             self.error = cause.error
-            if cause not in inputs:
+            if cause not in candidate_counts:
                 fate = RELEASED
                 if self.connection.stands and not delivery.lost_why:  # Otherwise the end of the lease returns them.
                     self.sender._gather("release", delivery, hold.first, hold.end, {}, None)
-            elif inputs[cause] == 1 and self._is_only_input(hold, cause):
+            elif candidate_counts[cause] == 1 and self._is_only_input(hold, cause):
                 fate = FAILED
                 self.sender._gather("nack", delivery, hold.first, hold.end, nack_args(None, cause.error), None)
             else:  # The broker finds the culprit among several messages when their lease ends, as after a crash.
                 fate = SUSPECTED
                 self.suspects[delivery] = None
+
             self._remove([hold], [_make_failure(delivery, cause.error)])
-            returned.setdefault(f"{fate}: {cause.error}", []).append(hold)
+            holds_by_reason.setdefault(f"{fate}: {cause.error}", []).append(hold)
+
         self.sender.send_open()
         if not self.consumer.closed:
             self._end_suspected_leases()
-        for reason, holds in returned.items():
+
+        for reason, holds in holds_by_reason.items():
             delivery = holds[0].delivery
-            others = sum(hold.end - hold.first for hold in holds) - 1
+            other_count = sum(hold.end - hold.first for hold in holds) - 1
             name = f"{delivery.queue}/{delivery.offset_of(holds[0].first)}"
-            log.warning("message %s%s %s", name, f" (and {others} more)" if others else "", reason)
+            log.warning("message %s%s %s", name, f" (and {other_count} more)" if other_count else "", reason)
 
     def _end_suspected_leases(self) -> None:
         for delivery in [*self.suspects]:

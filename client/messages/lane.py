@@ -131,18 +131,20 @@ class Lane:
         while self._waiting and not (self._is_barred or self._alarm.is_set):
             head = self._waiting[0]
             # During an outage, the session may expire, which refuses only the requests that have already left.
-            is_safe = self._is_unlimited and self._connection.stands and len(head.batch.ids) < 2
-            self._is_barred = self.is_repeating or not is_safe
+            may_pipeline = self._is_unlimited and self._connection.stands and len(head.batch.ids) < 2
+            self._is_barred = self.is_repeating or not may_pipeline
             if self._is_barred and self._flying:
                 return
+
             group = [self._waiting.popleft()]
             batch = head.batch
             count = self._measure_part(head) if self.is_repeating and not head.is_atomic else head.left
             is_whole = count == len(batch.bodies)
             if self._is_barred and self._waiting and is_whole and (followers := self._take_followers(batch)):
                 group += followers
-                batch = join_batches([each.batch for each in group])
+                batch = join_batches([member.batch for member in group])
                 count = len(batch.bodies)
+
             self._flying += 1
             self._append(batch, head.cursor, count, partial(self._handle_reply, group, count))
 
@@ -152,8 +154,8 @@ class Lane:
         if self._body_limit == NO_LIMIT:
             return count
         bodies = tracked.batch.bodies
-        large_places = (place for place in range(count) if len(bodies[tracked.cursor + place]) > self._body_limit)
-        return max(1, next(large_places, count))
+        large_indexes = (index for index in range(count) if len(bodies[tracked.cursor + index]) > self._body_limit)
+        return max(1, next(large_indexes, count))
 
     def _take_followers(self, first: Batch) -> list[TrackedBatch]:
         """Remove and return the waiting batches that can share the request of `first`."""
@@ -162,6 +164,7 @@ class Lane:
         followers = []
         count = len(first.bodies)
         size = first.size
+
         while options is not None and self._waiting and self._waiting[0].batch.find_shared_options() == options:
             count = count + self._waiting[0].left
             size = size + self._waiting[0].batch.size
@@ -177,6 +180,7 @@ class Lane:
             self._refuse(group, count, request.error)
         if self._oversizes and self._flying == 1:
             self._give_up_overtaken()
+
         self._flying -= 1
         if not self._flying:
             self._is_barred = False
@@ -186,6 +190,7 @@ class Lane:
                 self._size = self._connection.session.max_batch
                 self._pause_ms = PAUSE_MIN_MS
                 self._missing_ms = None
+
         self._advance()
 
     def _accept(self, group: list[TrackedBatch], count: int, request: Request) -> None:
@@ -193,6 +198,7 @@ class Lane:
         self._may_grow = True
         self._pause_ms = PAUSE_MIN_MS
         self._missing_ms = None
+
         head = group[0]
         offset = request.body["offset"]
         if head.number > self._last_stored:
@@ -202,6 +208,7 @@ class Lane:
             head.add_part(count, offset)
             self._go_on(head)
             return
+
         for tracked in group:
             tracked.batch.answer = {**request.body, "offset": offset}
             offset += tracked.left
@@ -227,27 +234,28 @@ class Lane:
         head = group[0]
         is_hopeless = never_fits(error)
         fullness = parse_fullness(error.message) if isinstance(error, errors.QueueFull) else None
-        room = fullness.most - fullness.held if fullness is not None and fullness.unit == MESSAGES else None
-        size = count // 2 if room is None else room
-        self._may_grow = room is not None
-        is_taken = isinstance(error, errors.AlreadyExists)
+        free_messages = fullness.most - fullness.held if fullness is not None and fullness.unit == MESSAGES else None
+        next_size = count // 2 if free_messages is None else free_messages
+        self._may_grow = free_messages is not None
+        is_id_taken = isinstance(error, errors.AlreadyExists)
         self._is_refused |= not isinstance(error, errors.SessionExpired)
-        if self._is_unlimited and not is_taken:
+        if self._is_unlimited and not is_id_taken:
             self._is_unlimited = None  # The queue may have got a limit.
         if oversize := find_oversize(self.queue, head.batch, error):
             self._body_limit = oversize.limit
+
         if len(group) > 1 and (is_hopeless or fullness):
-            self._size = max(1, size)
+            self._size = max(1, next_size)
             self._put_back(group)
         elif count > 1 and oversize and not self._may_be_owed(head):
             self._oversizes[head] = oversize
-            self._size = size
+            self._size = next_size
             self.is_full = False
             self._repeat(group)
         elif not (self.is_repeating or isinstance(error, OUTAGES) or any(map(self._may_be_owed, group))):
-            for tracked in group if is_hopeless or is_taken else [*group, *self._take_sequels(group)]:
+            for tracked in group if is_hopeless or is_id_taken else [*group, *self._take_sequels(group)]:
                 self._give_up(tracked, error)
-        elif is_taken and head.is_atomic and count > 1:
+        elif is_id_taken and head.is_atomic and count > 1:
             self._handle_taken_id(head, error)
         elif is_hopeless and (count == 1 or head.is_atomic):
             self.is_full = False
@@ -258,8 +266,8 @@ class Lane:
             is_whole = head.is_atomic or (fullness and head.is_asked and not (head.is_owed or self.is_repeating))
             self.is_full = fullness is not None
             self._repeat(group)
-            if (is_hopeless or fullness) and count > 1 and size > 0 and not is_whole:
-                self._size = size
+            if (is_hopeless or fullness) and count > 1 and next_size > 0 and not is_whole:
+                self._size = next_size
             elif self._flying == 1:  # Otherwise further refusals are on their way.
                 self._pause(error)
 
@@ -276,22 +284,24 @@ class Lane:
 
     def _take_sequels(self, group: list[TrackedBatch]) -> list[TrackedBatch]:
         """Remove and return the waiting batches that would leave a gap in the outputs of a released input."""
-        wanted = {each for tracked in group for each in tracked.sequels}
+        candidates = {batch for tracked in group for batch in tracked.sequels}
         sequels = dict[TrackedBatch, None]()
-        if wanted:
+        if candidates:
             for tracked in self._waiting:
-                if tracked in wanted and not self._may_be_owed(tracked):
+                if tracked in candidates and not self._may_be_owed(tracked):
                     sequels[tracked] = None
-                    wanted.update(tracked.sequels)
+                    candidates.update(tracked.sequels)
+
         if sequels:
-            self._waiting = deque(each for each in self._waiting if each not in sequels)
+            self._waiting = deque(batch for batch in self._waiting if batch not in sequels)
         return [*sequels]
 
     def _handle_taken_id(self, tracked: TrackedBatch, error: PenstockError) -> None:
         """Split a batch whose ack would otherwise drop the messages with new ids. Wait briefly for such an ack."""
         waited_ms = self._connection.now_ms() - tracked.parked_ms if self.is_repeating else 0
-        is_urgent = waited_ms >= LOOK_MS or any(each.is_asked for each in (tracked, *self._waiting))
+        is_urgent = waited_ms >= LOOK_MS or any(batch.is_asked for batch in (tracked, *self._waiting))
         is_watched = waited_ms >= PAUSE_MIN_MS and tracked.is_kept()  # At first, `send_many` may have the receipt.
+
         if tracked.is_owed and not tracked.is_kept():
             tracked.is_atomic, self._size = False, tracked.left // 2
             self._repeat([tracked])
@@ -308,7 +318,7 @@ class Lane:
         is_overtaking = self._waiting and self._waiting[0].number < group[0].number  # Several requests were in flight.
         self._waiting.extendleft(reversed(group))
         if is_overtaking:
-            self._waiting = deque(sorted(self._waiting, key=lambda each: each.number))
+            self._waiting = deque(sorted(self._waiting, key=lambda batch: batch.number))
 
     def _repeat(self, group: list[TrackedBatch]) -> None:
         self._put_back(group)
@@ -326,22 +336,27 @@ class Lane:
         if tracked.is_owed:
             return True
         since = self._inputs.find_oldest() if oldest is None else oldest
-        return any(it.clocks[-1] > since and (it.is_of_receiver or not self._backlog.is_heavy) for it in tracked.shares)
+        return any(
+            share.clocks[-1] > since and (share.is_of_receiver or not self._backlog.is_heavy)
+            for share in tracked.shares
+        )
 
     def _pause(self, error: PenstockError) -> None:
         """Give up the batches for which this refusal is final, and try the others again later."""
         now_ms = self._connection.now_ms()
-        for owner in dict.fromkeys(each.owner for each in self._waiting):
-            owner.send_open()  # Its messages now share the fate and the deadline of the backlog.
+        for owner in dict.fromkeys(tracked_batch.owner for tracked_batch in self._waiting):
+            owner.send_open()  # Its messages now have the same outcome and deadline as the backlog.
         self._give_up_final(error, now_ms)
         if not self._waiting:
             return
+
         self._alarm.set(self._pause_ms)
         self._pause_ms = min(2 * self._pause_ms, PAUSE_MAX_MS)
         if self.is_full and self._inputs.reads(self.queue):
             for tracked in [*self._waiting]:
                 tracked.announce()
-        is_at_risk = any(each.is_bypassed for each in self._waiting)
+
+        is_at_risk = any(tracked_batch.is_bypassed for tracked_batch in self._waiting)
         warning = CIRCULAR if is_at_risk else WAITING
         if now_ms >= self._warn_ms[warning] and (is_at_risk or self._pause_ms == PAUSE_MAX_MS):
             self._warn_ms[warning] = now_ms + WARN_MS
@@ -352,16 +367,18 @@ class Lane:
             self._missing_ms = None
         elif self._missing_ms is None:
             self._missing_ms = now_ms
+
         # A blocked `send` would keep the program from stopping.
-        is_over = isinstance(error, OUTAGES) or (self._backlog.is_heavy and self._inputs.is_stopping)
+        must_give_up = isinstance(error, OUTAGES) or (self._backlog.is_heavy and self._inputs.is_stopping)
         oldest = self._inputs.find_oldest()
-        final = dict[TrackedBatch, bool]()
+        to_give_up = dict[TrackedBatch, bool]()
         for tracked in self._waiting:
             is_late = self._missing_ms is not None and now_ms - max(self._missing_ms, tracked.parked_ms) >= MISSING_MS
-            if is_late or is_over or tracked.is_asked or not self._may_be_owed(tracked, oldest):
-                final[tracked] = is_late
-        self._waiting = deque(each for each in self._waiting if each not in final)
-        if lost := sum(each.left for each in final if each.is_bypassed):
-            log.error(LOST, lost, self.queue)
-        for tracked, is_late in final.items():
+            if is_late or must_give_up or tracked.is_asked or not self._may_be_owed(tracked, oldest):
+                to_give_up[tracked] = is_late
+
+        self._waiting = deque(batch for batch in self._waiting if batch not in to_give_up)
+        if lost_count := sum(batch.left for batch in to_give_up if batch.is_bypassed):
+            log.error(LOST, lost_count, self.queue)
+        for tracked, is_late in to_give_up.items():
             self._give_up(tracked, error, blames_input=is_late)

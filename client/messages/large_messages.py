@@ -138,8 +138,8 @@ class Resender:
         if request.error is None:
             offsets = {index: offset for offset, index in enumerate(indexes, request.body["offset"])}
             self._finish(batch, oversize, offsets, request.body)
-        elif (lowered := find_oversize(self._owner.queue, batch, request.error)) is not None:
-            self.note_refusal(batch, lowered)
+        elif (new_oversize := find_oversize(self._owner.queue, batch, request.error)) is not None:
+            self.note_refusal(batch, new_oversize)
         else:
             self._finish(batch, oversize, dict.fromkeys(indexes, request.error), NOT_STORED)
 

@@ -32,12 +32,12 @@ def unless_abandoned(connection: BaseConnection, closing: Steps[None]) -> Steps[
             if not isinstance(step, Wait):
                 step = closing.send((yield step))
                 continue
-            in_time = yield Wait(partial(is_over, step.ready), step.timeout_s)
-            if in_time and not step.ready():
+            is_ready = yield Wait(partial(is_over, step.ready), step.timeout_s)
+            if is_ready and not step.ready():
                 raise Timeout(
                     f"the program is stopping, and there is {connection.session.missing}",
                     "its last messages may not be stored, and its unacknowledged messages will be delivered again",
                 )
-            step = closing.send(in_time)
+            step = closing.send(is_ready)
     except StopIteration:
         return None

@@ -174,21 +174,23 @@ def runs_of(messages: Sequence[BaseMessage]) -> list[tuple[Delivery, int, int]]:
     if total == 1:
         message = messages[0]
         return [(message._delivery, message._index, message._index + 1)]
+
     runs: list[tuple[Delivery, int, int]] = []
-    given = messages if type(messages) is list else list(messages)
+    message_list = messages if type(messages) is list else list(messages)
     while position < total:
-        message = given[position]
+        message = message_list[position]
         delivery = message._delivery
         first = message._index
         length = max(1, min(len(delivery.messages) - first, total - position))
         # Looking at the last message first keeps many short runs from taking quadratic time.
-        is_likely = _follows(given[position + length - 1], delivery, first + length - 1)
+        is_likely = _follows(message_list[position + length - 1], delivery, first + length - 1)
         if length > 1 and not (
-            is_likely and delivery.messages[first : first + length] == given[position : position + length]
+            is_likely and delivery.messages[first : first + length] == message_list[position : position + length]
         ):
             length = 1
-            while position + length < total and _follows(given[position + length], delivery, first + length):
+            while position + length < total and _follows(message_list[position + length], delivery, first + length):
                 length += 1
+
         runs.append((delivery, first, first + length))
         position += length
     return runs

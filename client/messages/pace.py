@@ -10,7 +10,7 @@ from __future__ import annotations
 AHEAD_MS = 200  # prefetch enough messages for this much work, which is several times the duration of a pull
 AHEAD_MAX = 2_000  # the most messages to prefetch; one reply brings up to half of them
 LOOK_MS = 2 * AHEAD_MS  # the interval between checks for prefetched messages that are stuck behind a slow message
-HELD_UP = 5  # prefetched messages count as stuck if handling them would take this many times LOOK_MS
+HELD_UP = 5  # prefetched messages count as stuck if handling them would take this many times `LOOK_MS`
 
 
 class Pace:
@@ -24,24 +24,25 @@ class Pace:
         self._work_ms = 0.0
         self._done = 0.0
 
-    def follow(self, now_ms: int, taken: int, in_hand: int) -> None:
+    def follow(self, now_ms: int, received_count: int, in_hand: int) -> None:
         """Update the speed estimate.
 
-        The application has received `taken` messages, and still holds `in_hand` of them.
+        The application has received `received_count` messages, and still holds `in_hand` of them.
         """
         self._work_ms += now_ms - self._seen_ms
         self._seen_ms = now_ms
         # At first, messages that are received but not yet acked do not count as handled, because threads may still be
         # working on them. After AHEAD_MS they count, because the application is probably holding them to ack them
         # together.
-        is_sure = self._work_ms > AHEAD_MS
-        done = taken if is_sure else taken - in_hand
-        if done > self._counted:
-            self._done += done - self._counted
-            self._counted = done
-            most = AHEAD_MAX if is_sure else min(AHEAD_MAX, 2 * self.ahead + 1)
-            self.ahead = int(min(most, AHEAD_MS * self._done / max(self._work_ms, 0.1)))
-        if is_sure:
+        is_warmed_up = self._work_ms > AHEAD_MS
+        handled = received_count if is_warmed_up else received_count - in_hand
+        if handled > self._counted:
+            self._done += handled - self._counted
+            self._counted = handled
+            limit = AHEAD_MAX if is_warmed_up else min(AHEAD_MAX, 2 * self.ahead + 1)
+            self.ahead = int(min(limit, AHEAD_MS * self._done / max(self._work_ms, 0.1)))
+
+        if is_warmed_up:
             self._work_ms /= 2
             self._done /= 2
 

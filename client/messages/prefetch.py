@@ -125,6 +125,7 @@ class Prefetcher:
             yield Wait(ready, deadline.left_s)
         else:
             yield from self._pull_until(ready, limit, deadline)
+
         if not self.buffered and self.error is not None:
             error = self.error
             self.error = None
@@ -158,16 +159,16 @@ class Prefetcher:
         self._receivers += 1
         try:
             while not ready():
-                asked_ms = connection.now_ms()
+                sent_ms = connection.now_ms()
                 wait_ms = deadline.wait_ms(PARK_MS)
                 with connection.lock:
                     if not self._requested:
                         self._pull(limit, wait_ms)
-                in_time = yield Wait(lambda: ready() or not self._requested or self.is_cut, wait_ms / 1000)
+                is_ready = yield Wait(lambda: ready() or not self._requested or self.is_cut, wait_ms / 1000)
                 if self.is_cut:
                     self.is_cut = False
                     deadline.end_now()
-                if in_time and not ready() and connection.now_ms() - asked_ms < min(wait_ms // 2, PAUSE_MS):
+                if is_ready and not ready() and connection.now_ms() - sent_ms < min(wait_ms // 2, PAUSE_MS):
                     # The broker answered at once instead of waiting for messages. Pause, to avoid a busy loop.
                     yield Wait(ready, min(deadline.wait_ms(PARK_MS), PAUSE_MS) / 1000)
                 if deadline.over:
@@ -196,17 +197,19 @@ class Prefetcher:
         buffer = self._buffer
         total = limit if limit < self.buffered else self.buffered
         trail = None if self.tracker is None else self.tracker.note_receive()
+
         while limit and buffer:
             delivery = buffer[0]
             first = delivery.taken
-            some = delivery.messages[first : first + limit]
+            chunk = delivery.messages[first : first + limit]
             if trail is not None:
                 delivery.takes.append((first, trail.asked_at, trail, total))
-            delivery.taken += len(some)
-            limit -= len(some)
-            messages = messages + some if messages else some
+            delivery.taken += len(chunk)
+            limit -= len(chunk)
+            messages = messages + chunk if messages else chunk
             if delivery.taken == len(delivery.messages):
                 buffer.popleft()
+
         self.buffered -= len(messages)
         self._taken += len(messages)
         return messages
@@ -224,6 +227,7 @@ class Prefetcher:
             pace.follow(self._connection.now_ms(), self._taken, self._in_hand)
             if not self._is_low():
                 return
+
         credit = self._most_ahead - self.buffered - self._requested
         if credit:
             self._pull(credit, PARK_MS if pace is None or not pace.ahead else AHEAD_MS)
@@ -239,11 +243,15 @@ class Prefetcher:
     @property
     def _in_hand(self) -> int:
         """The number of messages that the application has received but not settled."""
-        return sum(max(0, each.taken + each.left - len(each.settled)) for each in self.open.values())
+        return sum(max(0, delivery.taken + delivery.left - len(delivery.settled)) for delivery in self.open.values())
 
     def find_oldest(self, trail: Trail | None) -> int | None:
         """Return the tracker's clock at the oldest receive, by this trail or any, whose message is still in hand."""
-        clocks = [at for at, receiver in self._lost_takes if receiver.asked_at == at and trail in (None, receiver)]
+        clocks = [
+            take_clock
+            for take_clock, receiver in self._lost_takes
+            if receiver.asked_at == take_clock and trail in (None, receiver)
+        ]
         for delivery in self.open.values():
             index = -1
             while delivery.takes and (index := delivery.settled.find(0, index + 1, delivery.taken)) >= 0:
@@ -292,10 +300,11 @@ class Prefetcher:
         if self.open and self.tracker is not None:
             # If this machine dies, the pull must end before the leases do, or their messages would fail here twice.
             wait_ms = min(wait_ms, max(2 * self._lease_ms // 3, PAUSE_MS))
+
         self._requested += credit
-        asked_ms = self._connection.now_ms()
+        sent_ms = self._connection.now_ms()
         args = {**self._sources(), "lease_ms": self._lease_ms, "messages": credit, "wait_ms": wait_ms}
-        pull = Pull("pull", args, wait_ms=wait_ms, then=lambda request: self._pulled(request, credit, asked_ms))
+        pull = Pull("pull", args, wait_ms=wait_ms, then=lambda request: self._pulled(request, credit, sent_ms))
         pull.lease = None
         pull.on_lease = self._expect_large
         self._pulls.add(pull)
@@ -306,7 +315,7 @@ class Prefetcher:
         if self._renew and not self._closed:
             self.start_renewing()
 
-    def _pulled(self, request: Request, credit: int, asked_ms: int) -> None:
+    def _pulled(self, request: Request, credit: int, sent_ms: int) -> None:
         self._pulls.discard(request)
         self._requested -= credit
         if request.error is not None:
@@ -317,13 +326,13 @@ class Prefetcher:
             now_ms = self._connection.now_ms()
             if self._pace is not None:
                 self._pace.forget()
-            if request.args["wait_ms"] == 0 or now_ms - asked_ms >= min(request.wait_ms // 2, PAUSE_MS):
+            if request.args["wait_ms"] == 0 or now_ms - sent_ms >= min(request.wait_ms // 2, PAUSE_MS):
                 self.pull_if_low()  # this branch also covers pulls that the consumer itself ended early
             else:
                 self._pull_ms = self._set_due(now_ms + PAUSE_MS)
         elif self._closed or (self._prefetch == 0 and not self._receivers and not self._keep_for_next(request)):
             # No `receive` waits any more. If the messages were kept, their lease would be renewed forever.
-            self._ack_sender.release(request.body["lease"], [(each[0], each[1]) for each in request.body["ranges"]])
+            self._ack_sender.release(request.body["lease"], [(span[0], span[1]) for span in request.body["ranges"]])
         else:
             self._received(Delivery(self._consumer, request.body, request.data or b""))
 
@@ -378,8 +387,8 @@ class Prefetcher:
         """Give the buffered messages back if the application will not get to them soon."""
         # Never release messages while a `receive` is waiting for them. No pull is in progress, so it would wait
         # forever.
-        is_held_up = not self._wanted and self.buffered > HELD_UP * (self._taken - self._taken_before)
-        if self._pace is not None and is_held_up:
+        is_stuck = not self._wanted and self.buffered > HELD_UP * (self._taken - self._taken_before)
+        if self._pace is not None and is_stuck:
             self._pace.forget()
             self._give_back()
         elif self._prefetch == 0 and not self._receivers:
@@ -387,22 +396,23 @@ class Prefetcher:
         self._taken_before = self._taken
         self._look_ms = now_ms + LOOK_MS if self.buffered else NEVER_MS
 
-    def lose(self, delivery: Delivery, why: str) -> None:
+    def lose(self, delivery: Delivery, reason: str) -> None:
         """Handle an ended lease: drop its buffered messages, and count its unsettled received messages as lost."""
         if self.open.pop(delivery.lease, None) is None:
             return
-        delivery.lost_why = why
-        lost = delivery.settled.count(0, 0, delivery.taken)
+        delivery.lost_why = reason
+        lost_count = delivery.settled.count(0, 0, delivery.taken)
         if delivery in self._buffer:  # a late renewal reply can arrive after `close` has emptied the buffer
             self.buffered -= len(delivery.settled) - delivery.taken
             self._buffer.remove(delivery)
-        if lost:
+
+        if lost_count:
             error = delivery.why_lost(0)
-            self.lost += lost
+            self.lost += lost_count
             takes = [*self._lost_takes, *(take[1:3] for take in delivery.takes)]
             self._lost_takes = [(clock, trail) for clock, trail in takes if trail.asked_at == clock and trail.actor()]
             self.lost_error = self.lost_error or error
-            log.warning("%d received messages were lost: %s", lost, error)
+            log.warning("%d received messages were lost: %s", lost_count, error)
         self.pull_if_low()
 
     def drop(self, delivery: Delivery) -> None:

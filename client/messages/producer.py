@@ -71,7 +71,7 @@ class OneOptions(SendOptions, total=False):
 
 
 def _append(
-    connection: BaseConnection, queue: str, batch: Batch, first: int, count: int, then: Callable[[Request], None]
+    connection: BaseConnection, queue: str, batch: Batch, first: int, count: int, on_reply: Callable[[Request], None]
 ) -> None:
     """Send `count` messages of a batch from the index `first` on."""
     bodies = batch.bodies
@@ -85,7 +85,8 @@ def _append(
         payload = wire.pack_payload(bodies, headers)
     else:
         payload = batch.span.pack(bodies, headers, size_max=connection.session.max_message)
-    request = Request("append", {"queue": queue, "count": count, **properties}, payload, then=then)
+
+    request = Request("append", {"queue": queue, "count": count, **properties}, payload, then=on_reply)
     if connection.is_impatient:
         connection.limit(request)
     connection.ask(request)
@@ -238,13 +239,14 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
             )
         args = pack_batch({name: value for name, value in options.items() if name != "id"}, 1, OF_SEND_ALL)
         header = with_own(one_header(headers, key), args)
-        order = InOrder(self, once, timeout)
+
+        sender = InOrder(self, once, timeout)
         try:
             for part in parts(map(as_bytes, bodies), min(PART_MAX, self.max_batch)):
-                yield from order.send(part, None if header is None else [header] * len(part), args)
+                yield from sender.send(part, None if header is None else [header] * len(part), args)
         except PenstockError as error:
-            raise order.stopped(error) from None
-        return order.sent
+            raise sender.stopped(error) from None
+        return sender.sent
 
     def _room(self) -> Steps[None]:
         if self._batcher.is_crowded or self._batcher.parked:
@@ -272,6 +274,7 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
             batches = list(self._batcher.in_flight)
         if not (yield Wait(lambda: all(batch.done for batch in batches), timeout_s)):
             raise timed_out(f"the replies for {self._name()}", timeout_s)
+
         with self._lock:
             error, refused = self._refused.take_error(is_closing)
             if error is not None:
@@ -292,9 +295,9 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
                 self._stop_timer()
 
     def _can_send(self, messages: int) -> Steps[bool]:
-        mine = self._unanswered()
-        answer = yield Request("describe", {"name": self.queue})
-        return has_room(answer.body, mine + messages)
+        unanswered = self._unanswered()
+        reply = yield Request("describe", {"name": self.queue})
+        return has_room(reply.body, unanswered + messages)
 
     # -- sending ---------------------------------------------------------------------------------------------------
 
@@ -310,11 +313,13 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
                 batch.times.append(time_ms)
             make_receipt = self._receipt  # `self._receipt(...)` would use Python's slower lookup for method calls
             receipt = make_receipt(self, batch, index)
+
             if (sender := _get_sender()).batch is not batch:
                 if sender.ident != self._identify():
                     sender = find_sender(self._identify())
                 sender.batch = batch
                 batch.senders += (sender,)
+
             tracker: SendTracker | None = self._connection.tracker
             if tracker is not None and not self._waits_later:
                 tracker.note_send(batch.tracked or TrackedBatch(batch, self, self._lane), index, receipt)
@@ -325,10 +330,10 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
     def _send_alone(self, body: bytes, header: Header, properties: Properties, once: str | None) -> R:
         """Send a message in a batch of its own, because the broker applies `id` and `once` checks to a whole batch."""
         shape = properties.shape
-        own: dict[str, Any] = {} if properties.id is None else {"ids": [properties.id]}
+        dedup_args: dict[str, Any] = {} if properties.id is None else {"ids": [properties.id]}
         if once is not None:
-            own["once"] = ONCE.pack(once, "once")
-        batch = Batch(Shape({**shape.args, **own}, shape.clock))
+            dedup_args["once"] = ONCE.pack(once, "once")
+        batch = Batch(Shape({**shape.args, **dedup_args}, shape.clock))
         batch.bodies = [body]
         batch.times = [properties.time_ms]
         batch.headers = None if header is None else [header]
@@ -342,12 +347,13 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
             self._check_size(size, 1)
         while (batch := batcher.open) is not None:  # another thread may open a new batch while this thread waits
             # With tracing, only messages from the same trace context may share a batch.
-            is_own = batch.span is None or batch.span.has_caller
-            if batch.shape == shape and is_own and not is_large:
+            is_same_trace = batch.span is None or batch.span.has_caller
+            if batch.shape == shape and is_same_trace and not is_large:
                 return batch
             self._send(batch)
             if batcher.is_crowded or batcher.parked:
                 self._wait_for_room()
+
         batch = batcher.begin(shape, self._connection.now_ms() if self._linger_ms else 0)
         at_exit.unfinished.add(self)
         batch.span = None if self._tracing is None else self._tracing.send(self.queue)
@@ -375,6 +381,7 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
         if self._dead is not None or self._connection.dead is not None:
             raise self._why_dead()
         self._check_size(batch.size - MESSAGE_OVERHEAD * len(batch.bodies), len(batch.bodies))
+
         with self._lock:
             if self._batcher.open is not None:  # send the open batch first, to preserve the order of the messages
                 self._send(self._batcher.open)
@@ -389,6 +396,7 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
                     tracker.note_send(TrackedBatch(batch, self, self._lane), 0, receipt)
             elif tracker is not None and "jobs" not in batch.properties() and self._lane.is_busy:
                 TrackedBatch(batch, self, self._lane)  # `send_all` must not overtake earlier sends.
+
             self._send(batch)
             if self._batcher.is_crowded or self._batcher.parked:
                 self._wait_for_room()
@@ -475,7 +483,7 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
         count = sum(part.end - part.first for part in refused)
         self._end(tracked.batch, tracked.batch.answer or NOT_STORED, refused[0].error if refused else None, count)
 
-    def _end(self, batch: Batch, body: Mapping[str, Any], error: PenstockError | None, refused: int) -> None:
+    def _end(self, batch: Batch, body: Mapping[str, Any], error: PenstockError | None, refused_count: int) -> None:
         if "deleted" in body and "jobs" not in batch.properties():  # A submission has a warning of its own.
             warn_of_stale_key(batch.properties()["once"], self.queue)
         batch.terms = self._connection.session.terms.count
@@ -483,14 +491,16 @@ class BaseProducer(Generic[R], metaclass=HidingGuesses):
         batch.answer = body
         if batch.span is not None:
             batch.span.end(error)
+
         if error is not None:
-            self._refused.add(batch, refused, is_logged=not (batch.is_checked or self._waits_later))
+            self._refused.add(batch, refused_count, is_logged=not (batch.is_checked or self._waits_later))
             self._log_alarm.set(max(LOOK_MS, self._warn_ms - self._connection.now_ms()))
         else:  # Break the cycles of references, so that the memory is freed at once.
             batch.senders = []
             if (tracked := batch.tracked) is not None and not tracked.parts:
                 batch.tracked = None
                 tracked.shares = []
+
         if self._resender is not None:
             self._resender.advance()
         if self._batcher.open is not None:
@@ -582,6 +592,7 @@ class Producer(SyncMethods, BaseProducer[Receipt], Closing):
             properties = pack_properties(options)
             if once is not None and properties is None:
                 properties = Properties(Shape({}), 0, None)
+
         if self._dead is not None or self._connection.dead is not None:
             raise self._why_dead()
         shape = None

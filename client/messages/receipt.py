@@ -133,9 +133,10 @@ class BaseAckReceipt:
             timeout_s = Deadline(timeout).timeout_s
             if not (yield from self._consumer._settle_until(self.done, timeout_s)):
                 raise timed_out("the acknowledgement", timeout_s)
+
         error: PenstockError | None = None
-        for each in self._settlements:
-            for settlement in each.settlements if isinstance(each, Hold) else (each,):
+        for entry in self._settlements:
+            for settlement in entry.settlements if isinstance(entry, Hold) else (entry,):
                 settlement.error_seen = True
                 error = error or settlement.error
         if error is not None:
@@ -167,6 +168,6 @@ class AckReceipt(BaseAckReceipt):
         return self.wait(timeout)
 
 
-def timed_out(what: str, timeout_s: float | None) -> Timeout:
-    """Return the Timeout error that says that `what` did not arrive in time."""
-    return Timeout(f"{what} did not come within {timeout_s:g} s", "wait longer, or check whether the broker runs")
+def timed_out(subject: str, timeout_s: float | None) -> Timeout:
+    """Return the Timeout error that says that `subject` did not arrive in time."""
+    return Timeout(f"{subject} did not come within {timeout_s:g} s", "wait longer, or check whether the broker runs")

@@ -41,8 +41,8 @@ def note_seen(batch: Batch, index: int) -> None:
 
 def _explain(refused: Iterable[Batch]) -> list[str]:
     """Return the advice for a service if a taken id has refused a whole `send_many`."""
-    tracked = (each.tracked for each in refused if isinstance(each.error, AlreadyExists) and each.size > 1)
-    return [TAKEN_ID] * any(each is not None and each.is_atomic for each in tracked)
+    tracked_batches = (batch.tracked for batch in refused if isinstance(batch.error, AlreadyExists) and batch.size > 1)
+    return [TAKEN_ID] * any(tracked is not None and tracked.is_atomic for tracked in tracked_batches)
 
 
 class Refusals:
@@ -61,19 +61,19 @@ class Refusals:
         """Record that `count` messages of a batch were refused. With `is_logged`, `describe_new` includes them."""
         batch.size = count
         self._note_for_senders(batch)
-        self.batches = [each for each in self.batches if not each.error_seen]
+        self.batches = [earlier for earlier in self.batches if not earlier.error_seen]
         if len(self.batches) < REFUSED_MAX:
             self.batches.append(batch)
         else:
             self._more += count
         if is_logged:
-            self._unlogged = [*(each for each in self._unlogged if not each.error_seen), batch]
+            self._unlogged = [*(earlier for earlier in self._unlogged if not earlier.error_seen), batch]
             if len(self._unlogged) > REFUSED_MAX:
                 self._more_unlogged += self._unlogged.pop(0).size
 
     def _note_for_senders(self, batch: Batch) -> None:
         shares = () if batch.tracked is None else batch.tracked.shares
-        errors = {each.sender: each.error for share in shares for each in share.find_refusals()}
+        errors = {refusal.sender: refusal.error for share in shares for refusal in share.find_refusals()}
         batch.senders = [*dict.fromkeys(batch.senders)]
         for sender in batch.senders:
             if (error := errors.get(sender.number) if shares else batch.error) is not None:
@@ -83,10 +83,10 @@ class Refusals:
 
     def describe_new(self, queue: str) -> str:
         """Return a warning about the unseen refusals since the last call, or "" if there are none."""
-        self.batches = [each for each in self.batches if not each.error_seen]
-        unseen = [each for each in self._unlogged if not each.error_seen]
+        self.batches = [batch for batch in self.batches if not batch.error_seen]
+        unseen = [batch for batch in self._unlogged if not batch.error_seen]
         self._unlogged = []
-        count = self._more_unlogged + sum(each.size for each in unseen)
+        count = self._more_unlogged + sum(batch.size for batch in unseen)
         self._more_unlogged = 0
         if not unseen:
             return ""
@@ -98,26 +98,28 @@ class Refusals:
         That is the first error that the application has not seen. For `flush`, it may also be a refusal of the caller's
         own messages that another caller has been given.
         """
-        refused = {each: each.error for each in self.batches if not each.error_seen}
+        refused = {unseen: unseen.error for unseen in self.batches if not unseen.error_seen}
         self.batches = []
-        own = SENDER.get().refused
-        for batch, (source, error) in [*own.items()]:
+        caller_refusals = SENDER.get().refused
+        for batch, (source, error) in [*caller_refusals.items()]:
             if source is self:
-                del own[batch]
+                del caller_refusals[batch]
                 if not is_closing:
                     refused.setdefault(batch, error)
+
         count = self._more + sum(batch.size for batch in refused)
         self._more = 0
         self._unlogged = []
         self._more_unlogged = 0
         for batch in refused:
             batch.error_seen = True
-        if (first := next(iter(refused.values()), None)) is None:
+
+        if (first_error := next(iter(refused.values()), None)) is None:
             return None, []
-        hints = [first.hint] if first.hint else []
+        hints = [first_error.hint] if first_error.hint else []
         if count > 1:
             hints.append(f"{count} messages were refused since the last flush")
         hints += _explain(refused)
-        summary = type(first)(first.message, "; ".join(hints))
-        summary.retryable = first.retryable
+        summary = type(first_error)(first_error.message, "; ".join(hints))
+        summary.retryable = first_error.retryable
         return summary, [*refused]

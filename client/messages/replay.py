@@ -44,18 +44,18 @@ def pack_start(start: Start) -> dict[str, Any]:
     return {"start": "time", "at": at_ms} if offset is None else {"start": "offset", "at": offset}
 
 
-def _place(value: Stop, what: str) -> tuple[int | None, int]:
+def _place(value: Stop, name: str) -> tuple[int | None, int]:
     """Return (offset, 0) for an offset, or (None, ms since 1970) for a time."""
     if isinstance(value, str):
         try:
-            value = place_in(value, what)
+            value = place_in(value, name)
         except InvalidArgument as error:
             raise InvalidArgument(error.message, PLACES) from None
     if isinstance(value, int) and not isinstance(value, bool) and 0 <= value < OFFSET_MAX:
         return value, 0
     if isinstance(value, (float, datetime)):
-        return None, moment_ms(value, what)
-    raise InvalidArgument(f"{what} is {value!r}", PLACES)
+        return None, moment_ms(value, name)
+    raise InvalidArgument(f"{name} is {value!r}", PLACES)
 
 
 class Replay:
@@ -111,40 +111,44 @@ class Replay:
 
     def _more(self) -> Steps[list[Any]]:
         if self._may_lag:  # A node refuses an offset beyond the end of its copy.
-            answer = yield Request("read", {"topic": self._topic.name, "messages": 1, "start": "latest"})
+            reply = yield Request("read", {"topic": self._topic.name, "messages": 1, "start": "latest"})
             self._may_lag = False
-            self.over = answer.body["end"] <= self._where["at"]
+            self.over = reply.body["end"] <= self._where["at"]
             return []
-        left = PAGE
+
+        count = PAGE
         if self._stop is not None and self._where["start"] == "offset":
-            left = min(PAGE, self._stop - self._where["at"])
-            if left <= 0:
+            count = min(PAGE, self._stop - self._where["at"])
+            if count <= 0:
                 self.over = True
                 return []
+
         wait_ms = min(PARK_MS, self._left_ms)
-        args = {"topic": self._reader.queue, "messages": left, "wait_ms": wait_ms, **self._where}
-        answer = yield Request("read", args, wait_ms=wait_ms)
-        body = answer.body
+        args = {"topic": self._reader.queue, "messages": count, "wait_ms": wait_ms, **self._where}
+        reply = yield Request("read", args, wait_ms=wait_ms)
+        body = reply.body
+
         self._where = {"start": "offset", "at": body["next"]}
         if self._ends:
             self._ends = False
             self._stop = body["end"]
+
         if not body["ranges"]:
             self._left_ms -= wait_ms
             self.over = self._left_ms <= 0
             return []
         self._left_ms = self._wait_ms
         self.over = not self._wait_ms and body["next"] >= body["end"]
-        return self._before_stop(Delivery(self._reader, body, answer.data or b""))
+        return self._before_stop(Delivery(self._reader, body, reply.data or b""))
 
     def _before_stop(self, delivery: Delivery) -> list[Any]:
         """Return the messages of a delivery that come before `stop`."""
         messages = delivery.messages
-        for at, each in enumerate(delivery.ranges):
-            if self._stop_ms and each[3] >= self._stop_ms:
+        for range_index, offset_range in enumerate(delivery.ranges):
+            if self._stop_ms and offset_range[3] >= self._stop_ms:
                 self.over = True
-                return messages[: delivery.starts[at]]
-            if self._stop is not None and each[0] + each[1] > self._stop:
+                return messages[: delivery.starts[range_index]]
+            if self._stop is not None and offset_range[0] + offset_range[1] > self._stop:
                 self.over = True
-                return messages[: delivery.starts[at] + max(0, self._stop - each[0])]
+                return messages[: delivery.starts[range_index] + max(0, self._stop - offset_range[0])]
         return messages

@@ -85,6 +85,7 @@ def lease_messages(
     args: dict[str, Any] = {"queue": queue, "group": group, "messages": limit, "shared": True}
     args["lease_ms"] = duration_ms(lease, "lease")
     args |= {} if tasks is None else {"tasks": several(tasks, "tasks", "names of tasks")}
+
     while True:
         wait_ms = deadline.wait_ms(PARK_MS)
         request = Request("pull", {**args, "wait_ms": wait_ms}, wait_ms=wait_ms, orphaned=_given_back)
@@ -144,7 +145,7 @@ class Orders:
         sent again without those messages.
         """
         refused: dict[str, PenstockError] = {}
-        unknown: PenstockError | None = None
+        unknown_error: PenstockError | None = None
         while self._batcher.gathered:
             settlements = self._batcher.take()
             requests = [_request(settlement) for settlement in settlements]
@@ -153,28 +154,31 @@ class Orders:
             except PenstockError:  # each request keeps its own error, which is examined below
                 if not all(request.done for request in requests):
                     raise
+
             for settlement, request in zip(settlements, requests, strict=True):
                 if isinstance(request.error, UNKNOWN):
-                    unknown = unknown or request.error
+                    unknown_error = unknown_error or request.error
                 elif request.error is not None:
                     refused |= self._refused(settlement, request.error)
-        if unknown is not None:
-            raise unknown
+
+        if unknown_error is not None:
+            raise unknown_error
         return refused
 
     def _refused(self, settlement: Settlement, error: PenstockError) -> dict[str, PenstockError]:
         """Return {lease token: error} for the messages that a refusal concerns, and plan to send the rest again."""
-        lost = error.ranges if isinstance(error, LeaseLost) else ()
+        lost_ranges = error.ranges if isinstance(error, LeaseLost) else ()
         refused: dict[str, PenstockError] = {}
-        for at, (offset, _) in enumerate(settlement.ranges):
-            if lost and not any(first <= offset < first + count for first, count in lost):
-                bodies = None if settlement.bodies is None else [settlement.bodies[at]]
+        for index, (offset, _) in enumerate(settlement.ranges):
+            if lost_ranges and not any(first <= offset < first + count for first, count in lost_ranges):
+                bodies = None if settlement.bodies is None else [settlement.bodies[index]]
                 self._batcher.add(settlement.op, settlement.lease, settlement.args, [(offset, 1)], bodies)
                 continue
+
             token = self._tokens[LeasedOffset(settlement.lease, offset)]
             # The broker's error covers several messages, so write an error that names only this message.
             message = f"lease {settlement.lease} does not hold {token.partition('@')[0]}"
-            refused[token] = LeaseLost(message, error.hint) if lost else error
+            refused[token] = LeaseLost(message, error.hint) if lost_ranges else error
         return refused
 
 
@@ -197,16 +201,16 @@ def settle(
     lease: Duration,
 ) -> Steps[dict[str, PenstockError]]:
     """Ack, nack or otherwise settle messages by their lease tokens. This implements `Client.settle`."""
-    orders = Orders(max_message)
-    orders.add("ack", ack, {})
-    orders.add("release", release, {})
-    orders.add("extend", extend, {"lease_ms": duration_ms(lease, "lease")})
-    orders.complete(complete)
+    plan = Orders(max_message)
+    plan.add("ack", ack, {})
+    plan.add("release", release, {})
+    plan.add("extend", extend, {"lease_ms": duration_ms(lease, "lease")})
+    plan.complete(complete)
     for token, error in _errors(nack, "nack"):
-        orders.add("nack", [token], nack_args(delay, error))
+        plan.add("nack", [token], nack_args(delay, error))
     for token, error in _errors(reject, "reject"):
-        orders.add("reject", [token], reject_args("", error))
-    return orders.carry_out()
+        plan.add("reject", [token], reject_args("", error))
+    return plan.carry_out()
 
 
 def _errors(tokens: Iterable[str] | Mapping[str, Any], op: str) -> Iterable[tuple[str, Any]]:

@@ -81,15 +81,15 @@ class Outputs:
 
     def find_pending(self, receiver: Receiver) -> TrackedBatch | None:
         """Return a batch that the ack of this consumer still has to wait for, or None."""
-        passed = []
+        bypassed = []
         for share in self.shares:
             tracked = share.tracked
             if tracked.batch.done or (tracked.parts and tracked.find_part(share.between(self.since, self.until)[-1])):
                 continue
             if not (tracked.lane.is_full and tracked.lane.queue in receiver.queues):
                 return tracked
-            passed.append(tracked)  # The ack goes ahead, because only acks can make room.
-        self._passed = tuple(passed)
+            bypassed.append(tracked)  # The ack goes ahead, because only acks can make room.
+        self._passed = tuple(bypassed)
         return None
 
     def note_ack(self) -> None:
@@ -128,16 +128,18 @@ class SendTracker:
     @property
     def is_stopping(self) -> bool:
         """Whether a consumer has been told to stop, and has not been closed yet."""
-        return any(each._stopped and not each.closed for each in self.consumers)
+        return any(consumer._stopped and not consumer.closed for consumer in self.consumers)
 
     @property
     def is_stopped(self) -> bool:
         """Whether a consumer has been told to stop, and no other consumer is still running."""
         consumers = [*self.consumers]
-        return any(each._stopped for each in consumers) and all(each._stopped or each.closed for each in consumers)
+        return any(consumer._stopped for consumer in consumers) and all(
+            consumer._stopped or consumer.closed for consumer in consumers
+        )
 
     def reads(self, queue: str) -> bool:
-        return any(queue in each.queues for each in self.consumers)
+        return any(queue in consumer.queues for consumer in self.consumers)
 
     def note_receive(self) -> Trail:
         """Note that the calling thread or task asks for messages, and return its trail."""
@@ -163,6 +165,7 @@ class SendTracker:
         batch = tracked.batch
         share = trail.shares.pop(batch, None) or self._add_share(trail, tracked)
         trail.shares[batch] = share
+
         self.clock += 1
         share.clocks.append(self.clock)
         share.indexes.append(index)
@@ -172,21 +175,23 @@ class SendTracker:
 
     def find_outputs(self, since: int, receivers: tuple[Trail, ...]) -> Outputs | None:
         """Return what the caller's ack depends on, for messages that `receivers` got from the clock `since` on."""
-        own = self.find_trail()
-        found = []
-        for trail in receivers if own in receivers else (own, *receivers):
+        caller_trail = self.find_trail()
+        shares = []
+        for trail in receivers if caller_trail in receivers else (caller_trail, *receivers):
             for share in reversed(trail.shares.values()):
                 if share.clocks[-1] < since:
                     break
                 batch = share.tracked.batch
                 if not batch.done or (batch.error is not None and share.is_open):
-                    found.append(share)
-        if not found:
+                    shares.append(share)
+        if not shares:
             return None
-        for share in found if len(found) == 1 else reversed(found):
+
+        for share in shares if len(shares) == 1 else reversed(shares):
             if not share.tracked.is_owed:
                 _make_owed(share)
-        outputs = Outputs(found, since, self.clock)
+
+        outputs = Outputs(shares, since, self.clock)
         if self._has_tasks:
             outputs.caller = (origin := _ORIGIN.get()), find_sender(self._identify()).number
             if origin == (id(receivers[0]), since):
@@ -197,12 +202,12 @@ class SendTracker:
         """Link the unanswered outputs of a released message, so that a refusal leaves no gap among them."""
         for trail in {self.find_trail(), *receivers}:
             shares = takewhile(lambda share: share.clocks[-1] > since, reversed(trail.shares.values()))
-            later: dict[Carrier, TrackedBatch] = {}
+            next_by_lane: dict[Carrier, TrackedBatch] = {}
             for tracked in [share.tracked for share in shares if not share.tracked.batch.done]:
-                if (sequel := later.get(tracked.lane)) is not None and sequel not in tracked.sequels:
+                if (sequel := next_by_lane.get(tracked.lane)) is not None and sequel not in tracked.sequels:
                     tracked.sequels.append(sequel)
                     sequel.hasten(is_final=False)  # The outputs of the next input must not join this batch.
-                later[tracked.lane] = tracked
+                next_by_lane[tracked.lane] = tracked
 
     def note_raised(self, owner: BatchOwner, error: PenstockError, batches: Sequence[Batch], is_closing: bool) -> None:
         """Note that `flush` or `close` gives the caller an error for these batches.
@@ -215,14 +220,15 @@ class SendTracker:
         is_own_trail = self._actor.ident == self._identify()
         if not any(self._may_be_for_hand(batch, trail) for batch in batches):
             error._blames_input = False
+
         for batch, share in [*trail.shares.items()]:
             if share.tracked.owner is not owner or share.tracked.batch.error is None:
                 continue
             if is_closing:
                 del trail.shares[batch]
                 continue
-            senders = {each.sender for each in share.find_refusals()} if is_own_trail else {sender}
-            share.told |= {(each, error.code) for each in senders - share.flushed}
+            senders = {refusal.sender for refusal in share.find_refusals()} if is_own_trail else {sender}
+            share.told |= {(sender_number, error.code) for sender_number in senders - share.flushed}
             share.flushed |= senders
 
     def _may_be_for_hand(self, batch: Batch, trail: Trail) -> bool:
@@ -237,7 +243,7 @@ class SendTracker:
 
     def find_oldest(self, trail: Trail | None = None) -> int:
         """Return the clock at which the oldest unsettled message was received. No ack can need an earlier send."""
-        clocks = (each._find_oldest(trail) for each in self.consumers if not each.closed)
+        clocks = (consumer._find_oldest(trail) for consumer in self.consumers if not consumer.closed)
         return min(filter(None, clocks), default=self.clock + 1)
 
     def _switch(self, actor: Actor) -> Trail:
@@ -250,11 +256,11 @@ class SendTracker:
     def _add_share(self, trail: Trail, tracked: TrackedBatch) -> Share:
         self.has_sends = True
         if len(trail.shares) >= trail.sweep_at:
-            oldest = self.find_oldest() if any(each.error for each in trail.shares) else 0
+            oldest = self.find_oldest() if any(batch.error for batch in trail.shares) else 0
             trail.shares = {
-                each: share
-                for each, share in trail.shares.items()
-                if not each.done or (each.error is not None and share.clocks[-1] > oldest and share.is_open)
+                batch: share
+                for batch, share in trail.shares.items()
+                if not batch.done or (batch.error is not None and share.clocks[-1] > oldest and share.is_open)
             }
             trail.sweep_at = 2 * len(trail.shares)
         tracked.shares.append(share := Share(tracked, self._actor.receives, SENDER.get().number))
@@ -283,7 +289,7 @@ def _make_owed(share: Share) -> None:
     if not tracked.batch.sent:
         tracked.owner._end_linger(tracked.batch)  # The next input may depend on this ack.
     elif spare is not None and not tracked.is_kept():
-        share.tracked = again = TrackedBatch(spare, tracked.owner, tracked.lane)
-        again.shares = [share]
-        again.is_owed = True
+        share.tracked = retry = TrackedBatch(spare, tracked.owner, tracked.lane)
+        retry.shares = [share]
+        retry.is_owed = True
         tracked.owner._send(spare)

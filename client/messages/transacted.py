@@ -40,6 +40,7 @@ class TransactedMessages:
             raise InvalidArgument(f"{message.id} is settled twice", "a transaction settles a message once")
         if delivery.lost_why or delivery.settled[index]:
             raise delivery.why_lost(index)
+
         self._messages[delivery, index] = None
         return delivery.lease, (message.offset, 1)
 
@@ -75,13 +76,13 @@ class TransactedMessages:
         Raises LeaseLost if a message was settled elsewhere or lost its lease in the meantime.
         """
         with self._connection.lock:
-            done: list[tuple[Delivery, int]] = []
+            settled: list[tuple[Delivery, int]] = []
             for delivery, index in self._messages:
                 if not delivery.settle(index, index + 1):
-                    for earlier, earlier_index in done:
+                    for earlier, earlier_index in settled:
                         earlier.unsettle(earlier_index)
                     raise delivery.why_lost(index)
-                done.append((delivery, index))
+                settled.append((delivery, index))
 
     def finish(self) -> None:
         """Stop renewing the leases whose messages are now all settled."""
@@ -95,8 +96,8 @@ class TransactedMessages:
         # the error does not say which leases have ended, so renew them all to find out
         if isinstance(error, LeaseLost):
             with self._connection.lock:
-                asked = [delivery.consumer.renew(delivery) for delivery in self._deliveries]
-            yield Wait(lambda: all(each.done for each in asked))
+                renewals = [delivery.consumer.renew(delivery) for delivery in self._deliveries]
+            yield Wait(lambda: all(renewal.done for renewal in renewals))
         with self._connection.lock:
             for delivery, index in self._messages:
                 if not delivery.lost_why and not delivery.is_cancelled(index):

@@ -27,44 +27,47 @@ log = logging.getLogger("penstock")
 class UnsettledMessages:
     """Settles messages after an exception or a refused `complete`, and warns about messages that hold a consumer up."""
 
-    def __init__(self, held: HeldAcks, lease_ms: int) -> None:
+    def __init__(self, held_acks: HeldAcks, lease_ms: int) -> None:
         self.receipts: WeakValueDictionary[Place, object] = WeakValueDictionary()  # Of `complete` with outputs.
-        self._held = held
-        self._prefetcher = held.prefetcher
-        self._sender = held.sender
-        self._connection = held.connection
+        self._held = held_acks
+        self._prefetcher = held_acks.prefetcher
+        self._sender = held_acks.sender
+        self._connection = held_acks.connection
         self._patience_ms = self._lease_ms = lease_ms
         self._refused: dict[Place, tuple[Settlement, int]] = {}  # The refused completions, and their times.
         self._missing_ms: dict[str, tuple[int, int]] = {}  # The first and the latest time of each such error.
-        self._alarm = Alarm(held.connection, self.settle_refused)
+        self._alarm = Alarm(held_acks.connection, self.settle_refused)
         self._passed_ms: dict[Place, int] = {}  # Since when each message has been passed over.
         self._warned: set[Place] = set()
         self._taken = self._stall_warn_ms = 0
 
-    def is_in_hand(self, place: Place) -> bool:
+    def is_in_hand(self, message_ref: Place) -> bool:
         """Return whether it is up to the application to settle a message."""
-        delivery, index = place
-        return not delivery.settled[index] and (place not in self._refused or self._refused[place][0].error_seen)
+        delivery, index = message_ref
+        return not delivery.settled[index] and (
+            message_ref not in self._refused or self._refused[message_ref][0].error_seen
+        )
 
-    def note_refused(self, place: Place, completion: Settlement) -> None:
-        self._refused[place] = completion, self._connection.now_ms()
+    def note_refused(self, message_ref: Place, completion: Settlement) -> None:
+        self._refused[message_ref] = completion, self._connection.now_ms()
         self._alarm.set(UNWATCHED_MS)
 
     def settle_refused(self, is_closing: bool = False) -> None:
         """Give back or fail the messages whose outputs were refused, unless a receipt has reported that.
 
-        A program that keeps the receipt, or has heard of the refusal from `flush`, gets a whole lease to react.
+        A program that keeps the receipt, or has got the refusal from `flush`, has a whole lease to react.
         """
         now_ms = self._connection.now_ms()
-        for place, (completion, refused_ms) in [*self._refused.items()]:
-            delivery, index = place
+        for message_ref, (completion, refused_ms) in [*self._refused.items()]:
+            delivery, index = message_ref
             if completion.error is not None and not (completion.error_seen or delivery.settled[index]):
-                is_watched = place in self.receipts or completion not in self._sender.refused
+                is_watched = message_ref in self.receipts or completion not in self._sender.refused
                 pause_ms = UNWATCHED_MS if never_fits(completion.error) else LOOK_MS
-                left_ms = refused_ms + (self._lease_ms if is_watched else pause_ms) - now_ms
-                if left_ms > 0 and not is_closing:
-                    self._alarm.set(min(max(left_ms, UNWATCHED_MS), LOOK_MS))
+                remaining_ms = refused_ms + (self._lease_ms if is_watched else pause_ms) - now_ms
+                if remaining_ms > 0 and not is_closing:
+                    self._alarm.set(min(max(remaining_ms, UNWATCHED_MS), LOOK_MS))
                     continue
+
                 if self._is_permanent(completion.error, now_ms):
                     self._sender.settle("nack", (delivery, index, index + 1), nack_args(None, completion.error), None)
                 elif self._connection.stands or not is_closing:
@@ -73,12 +76,13 @@ class UnsettledMessages:
                         self._sender.refused.pop(completion, None)
                 if not delivery.left:
                     self._prefetcher.drop(delivery)
-            del self._refused[place]
+            del self._refused[message_ref]
         self._sender.push_if_due()
 
     def _is_permanent(self, error: PenstockError, now_ms: int) -> bool:
         if never_fits(error) or not may_be_fault_of_message(error, ()):
             return never_fits(error)
+
         forgotten_ms = now_ms - MISSING_MS - self._lease_ms
         self._missing_ms = {text: times for text, times in self._missing_ms.items() if times[1] > forgotten_ms}
         first_ms, _ = self._missing_ms.get(error.message, (now_ms, now_ms))
@@ -94,20 +98,26 @@ class UnsettledMessages:
         sender = self._sender
         sources = self._held.consumer.queues
         with connection.lock:
-            places = self._find() if error is not None and may_be_fault_of_message(error, sources, of_any=True) else []
-            if error is not None and len(places) == 1 and not self._held.suspects:
-                delivery, index = places.pop()
+            candidates = (
+                self._find() if error is not None and may_be_fault_of_message(error, sources, of_any=True) else []
+            )
+            if error is not None and len(candidates) == 1 and not self._held.suspects:
+                delivery, index = candidates.pop()
                 if may_be_fault_of_message(error, sources):
                     sender.settle("nack", (delivery, index, index + 1), nack_args(None, error), None)
             sender.send_open()
-            leases = sorted({delivery.lease for delivery, _ in places} | {each.lease for each in self._held.suspects})
-        if len(places) > 1 and connection.stands:
+            leases = sorted(
+                {delivery.lease for delivery, _ in candidates} | {suspect.lease for suspect in self._held.suspects}
+            )
+
+        if len(candidates) > 1 and connection.stands:
             log.warning(
                 "any of %d messages of %r may have caused the exception: they are delivered again, and one at a time "
                 "if it recurs, so that only the culprit fails",
-                len(places),
+                len(candidates),
                 self._held.consumer.queue,
             )
+
         if leases and connection.stands:
             for _ in range(EXPIRY_CHECKS):  # Closing the client before the leases have ended would just release them.
                 if len((yield Request("extend", {"leases": leases, "lease_ms": 1})).body["lost"]) == len(leases):
@@ -121,32 +131,45 @@ class UnsettledMessages:
             self._warn_if_passed_over(now_ms)
 
     def _find(self) -> list[Place]:
-        deliveries = (each for each in self._prefetcher.open.values() if each.left)
-        return [(each, index) for each in deliveries for index in range(each.taken) if not each.settled[index]]
+        deliveries = (delivery for delivery in self._prefetcher.open.values() if delivery.left)
+        return [
+            (delivery, index)
+            for delivery in deliveries
+            for index in range(delivery.taken)
+            if not delivery.settled[index]
+        ]
 
-    def _is_passed_over(self, place: Place) -> bool:
+    def _is_passed_over(self, message_ref: Place) -> bool:
         """Return whether the message's receiver has asked for further messages, or has ended while others ask."""
-        _, clock, trail, _ = place[0].take_of(place[1])
+        _, clock, trail, _ = message_ref[0].take_of(message_ref[1])
         return (trail.asked_at if trail.actor() else self._prefetcher.asked_at) > clock
 
     def _warn_if_passed_over(self, now_ms: int) -> None:
-        before = self._passed_ms
-        self._passed_ms = {each: before.get(each, now_ms) for each in filter(self._is_passed_over, self._find())}
+        previous_ms = self._passed_ms
+        self._passed_ms = {
+            message_ref: previous_ms.get(message_ref, now_ms)
+            for message_ref in filter(self._is_passed_over, self._find())
+        }
         for delivery, index in self._warned - self._passed_ms.keys():
             self._warned.remove((delivery, index))
             if delivery.settled[index]:  # This program really works that long on a message, as a thread pool may.
-                self._patience_ms = max(self._patience_ms, 2 * (now_ms - before[delivery, index]))
-        late = [it for it, ms in self._passed_ms.items() if now_ms - ms >= self._patience_ms and it not in self._warned]
-        if late:
-            self._warned.update(late)
-            delivery, index = late[0]
+                self._patience_ms = max(self._patience_ms, 2 * (now_ms - previous_ms[delivery, index]))
+
+        overdue = [
+            message_ref
+            for message_ref, ms in self._passed_ms.items()
+            if now_ms - ms >= self._patience_ms and message_ref not in self._warned
+        ]
+        if overdue:
+            self._warned.update(overdue)
+            delivery, index = overdue[0]
             log.warning(
                 "the program has gone on for a whole lease without settling message %s/%d%s, which stays leased and is "
                 "not delivered again: unless it is still being processed, call its ack, nack or release, also after "
                 "an exception or a failed transaction",
                 delivery.queue,
                 delivery.offset_of(index),
-                f" (and {len(late) - 1} more)" if len(late) > 1 else "",
+                f" (and {len(overdue) - 1} more)" if len(overdue) > 1 else "",
             )
 
     def _warn_if_stalled(self, now_ms: int) -> None:

@@ -21,16 +21,17 @@ def find_earlier(stored: StoredResults, calls: Sequence[Wanted], reuse: Reuse) -
     Such a job serves only one of the calls that it cannot tell apart. If the calls are forced to run, its result is
     deleted, or it would return as soon as a call gets another id.
     """
-    calls = [it for it in calls if it.earlier and (reuse.is_forced or it.state == Stored.NOTHING)]
-    olds = [Wanted(call.earlier, call.batch, call.index) for call in calls]
-    yield from stored.find(olds, reuse._replace(is_forced=False))
+    calls = [call for call in calls if call.earlier and (reuse.is_forced or call.state == Stored.NOTHING)]
+    old_calls = [Wanted(call.earlier, call.batch, call.index) for call in calls]
+    yield from stored.find(old_calls, reuse._replace(is_forced=False))
     if reuse.is_forced:
         with suppress(PermissionDenied):  # The new results still take precedence.
             yield from forget_jobs(
-                stored.queue, spans_of(sorted({it.offset for it in olds if it.state == Stored.DONE}))
+                stored.queue, spans_of(sorted({old.offset for old in old_calls if old.state == Stored.DONE}))
             )
         return
-    for call, old in zip(calls, olds, strict=True):
+
+    for call, old in zip(calls, old_calls, strict=True):
         if (old.offset is not None or old.has_saved) and stored.claims.setdefault(old.id, call.id) == call.id:
             call.id = old.id
             call.state = old.state

@@ -62,9 +62,9 @@ class Tally:
             return
         for state in states:
             if state not in (Stored.DONE, Stored.UNFINISHED):
-                changed = f"; changed since the last run: {', '.join(self.changed)}" if self.changed else ""
-                why = _WHY.get(state, state) + (changed if state == Stored.NOTHING else "")
-                tell(f"{self.name}: call {self._states.total()} is not reused: {why}")
+                changes_text = f"; changed since the last run: {', '.join(self.changed)}" if self.changed else ""
+                reason = _WHY.get(state, state) + (changes_text if state == Stored.NOTHING else "")
+                tell(f"{self.name}: call {self._states.total()} is not reused: {reason}")
             self._states[state] += 1
 
     @property
@@ -79,13 +79,16 @@ class Tally:
         states = self._states
         reused = states[Stored.DONE]
         joined = states[Stored.UNFINISHED]
-        own = states.total() - reused - joined
+        to_run = states.total() - reused - joined
         done = self.ended[JobStatus.DONE]
         failed = self.ended[JobStatus.DEAD]
-        text = f"{reused:,} reused, {own:,} to run"
+
+        text = f"{reused:,} reused, {to_run:,} to run"
         if has_ended:
-            rest = {"failed": failed, "not finished": own - done - failed}
-            text = f"{reused:,} reused, {done:,} run" + "".join(f", {it:,} {how}" for how, it in rest.items() if it > 0)
+            other_counts = {"failed": failed, "not finished": to_run - done - failed}
+            text = f"{reused:,} reused, {done:,} run" + "".join(
+                f", {count:,} {label}" for label, count in other_counts.items() if count > 0
+            )
         if self.continued:
             text += f", {self.continued:,} of them with values saved earlier"
         if joined:
@@ -94,23 +97,24 @@ class Tally:
 
     def reasons(self) -> list[str]:
         states = self._states
-        found = []
+        reasons = []
         if inputs := [state.removeprefix(CHANGED) for state in states if state.startswith(CHANGED)]:
-            found.append(f"{CHANGED}{', '.join(inputs[:NAMED_MAX])}{' and more' if len(inputs) > NAMED_MAX else ''}")
+            reasons.append(f"{CHANGED}{', '.join(inputs[:NAMED_MAX])}{' and more' if len(inputs) > NAMED_MAX else ''}")
         if states[Stored.OTHER_CODE]:
-            found.append(_WHY[Stored.OTHER_CODE])
+            reasons.append(_WHY[Stored.OTHER_CODE])
         elif states[Stored.NOTHING] and self.changed:
-            more = " and more" if len(self.changed) > NAMED_MAX else ""
-            found.append(f"changed since the last run: {', '.join(self.changed[:NAMED_MAX])}{more}")
+            suffix = " and more" if len(self.changed) > NAMED_MAX else ""
+            reasons.append(f"changed since the last run: {', '.join(self.changed[:NAMED_MAX])}{suffix}")
+
         if self.reused and (files := self._named(APPENDED)):
-            found.append(f"reused calls do not append to {files} again")
+            reasons.append(f"reused calls do not append to {files} again")
         if code := self._named(UNWATCHED):
-            found.append(f"Penstock cannot see all inputs of {code}: if you have changed one, pass reuse=False")
+            reasons.append(f"Penstock cannot see all inputs of {code}: if you have changed one, pass reuse=False")
         if code := self._named(HIDING):
-            found.append(f"Penstock cannot see all files read by {code}: pass them as arguments, or declare files=")
+            reasons.append(f"Penstock cannot see all files read by {code}: pass them as arguments, or declare files=")
         if self.dropped:
-            found.append(f"a checkpoint was dropped, because this has changed: {min(self.dropped)}")
-        return found
+            reasons.append(f"a checkpoint was dropped, because this has changed: {min(self.dropped)}")
+        return reasons
 
     def tell(self, counts: str, reasons: Iterable[str]) -> None:
         if self._states:
@@ -150,5 +154,5 @@ class Total(Tally):
         states = self._states
         settled = self.reused + states[Stored.UNFINISHED] + self.ended[JobStatus.DONE]
         if min(self._printed, settled) < states.total():
-            reasons = [it for it in self.reasons() if it not in self._told]
+            reasons = [reason for reason in self.reasons() if reason not in self._told]
             self.tell(self.counts(True) + " in total" * bool(self._printed), reasons)

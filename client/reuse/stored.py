@@ -102,9 +102,9 @@ def missing(calls: Sequence[Wanted]) -> list[int]:
 def with_options(parts: Parts, spec: JobSpec) -> Parts:
     """Add the options of a job that its function can read, and that may therefore change its result."""
     options = spec.options
-    seen = [options.get("ranks"), options.get("key"), sorted((options.get("headers") or {}).items())]
-    seen += [spec.headers[OWN_TENANT]] if OWN_TENANT in spec.headers else []
-    return {**parts, OPTIONS: sha256(values.pack(seen)).digest()}
+    visible_options = [options.get("ranks"), options.get("key"), sorted((options.get("headers") or {}).items())]
+    visible_options += [spec.headers[OWN_TENANT]] if OWN_TENANT in spec.headers else []
+    return {**parts, OPTIONS: sha256(values.pack(visible_options)).digest()}
 
 
 class StoredResults:
@@ -133,6 +133,7 @@ class StoredResults:
         if reuse_ms not in self._checked:
             yield from self._compare_options(reuse_ms)
             self._checked.add(reuse_ms)
+
         digest = digest_of_parts(parts)
         if (changed := self._changes.get((name, digest))) is None:
             if len(self._changes) >= CACHED_MAX:
@@ -165,18 +166,19 @@ class StoredResults:
     def check_setup(self, calls: Sequence[Wanted]) -> None:
         """Warn about results and checkpoints without a record, because a run with a `setup` always leaves one."""
         if self.viewpoint.setup and any(
-            (it.state == Stored.DONE or it.has_saved) and not it.has_record for it in calls
+            (call.state == Stored.DONE or call.has_saved) and not call.has_record for call in calls
         ):
             self._warn_once(setup_warning(self.viewpoint.name, False))
 
-    def _check_saved_inputs(self, found: Sequence[tuple[Wanted, int]]) -> Steps[None]:
+    def _check_saved_inputs(self, earlier_jobs: Sequence[tuple[Wanted, int]]) -> Steps[None]:
         """Check the records that the calls' earlier jobs, whose offsets are given, have saved."""
-        records = yield from self._saved_values(INPUTS, [offset for _, offset in found])
-        marked = [offset for call, offset in found if call.state == Stored.OTHER_CODE]
+        records = yield from self._saved_values(INPUTS, [offset for _, offset in earlier_jobs])
+        marked = [offset for call, offset in earlier_jobs if call.state == Stored.OTHER_CODE]
         marks = yield from self._saved_values(OTHER_CODE, marked)
         check = InputCheck(self.viewpoint, self._warn_once, {})
+
         done = list[Wanted]()
-        for call, offset in found:
+        for call, offset in earlier_jobs:
             call.has_record = offset in records
             call.has_all_ranks = self.viewpoint.is_mpi_batch and call.has_record and _has_all_ranks(records[offset])
             if marks.get(offset) is False:
@@ -190,10 +192,16 @@ class StoredResults:
         self.check_inputs(done, [records[call.offset] for call in done])
 
     def _saved_values(self, name: str, offsets: Sequence[int]) -> Steps[dict[int, Any]]:
-        requests = {at: Request("job_saved", {"queue": self.queue, "offset": at, "name": name}) for at in offsets}
+        requests = {
+            offset: Request("job_saved", {"queue": self.queue, "offset": offset, "name": name}) for offset in offsets
+        }
         if requests:
             yield AllOf([*requests.values()])
-        return {at: values.unpack(wire.unpack_payload(it.data)[0][0]) for at, it in requests.items() if it.data}
+        return {
+            offset: values.unpack(wire.unpack_payload(request.data)[0][0])
+            for offset, request in requests.items()
+            if request.data
+        }
 
     def _warn_once(self, text: str) -> None:
         if text not in self._doubts and len(self._doubts) < CACHED_MAX:
@@ -206,24 +214,31 @@ class StoredResults:
         A job that a call may not join keeps its id. The call then takes a spare id, which later calls try too.
         """
         for first in range(0, 0 if reuse.is_forced else len(calls), FOUND_MAX):
-            some = calls[first : first + FOUND_MAX]
-            asked = {"queue": self.queue, "ids": [call.id for call in some], "reuse_ms": reuse.age_ms}
-            body = (yield Request("job_find", asked)).body
+            chunk = calls[first : first + FOUND_MAX]
+            args = {"queue": self.queue, "ids": [call.id for call in chunk], "reuse_ms": reuse.age_ms}
+            body = (yield Request("job_find", args)).body
+
             saved = {*body.get("saved", ())}
             terms = {row[0]: row[1:] for row in body.get("terms", ())}
-            found = [each for each in zip(some, body["offsets"], body["stored"], strict=True) if _is_news(*each[:2])]
-            for call, offset, state in found:
+            rows = [row for row in zip(chunk, body["offsets"], body["stored"], strict=True) if _is_news(*row[:2])]
+            for call, offset, state in rows:
                 call.state = UNFIT if offset in terms and not call.may_join(terms[offset]) else state
                 call.offset = offset if call.state in (Stored.DONE, Stored.UNFINISHED) else None
                 call.has_saved = offset in saved
+
             # A broker of 0.4.0 does not say which jobs have a record.
-            recorded = {*body["inputs"]} if "inputs" in body else {*saved, *(it[1] for it in found if it[2] == "done")}
+            recorded = (
+                {*body["inputs"]} if "inputs" in body else {*saved, *(row[1] for row in rows if row[2] == "done")}
+            )
             if recorded:
-                yield from self._check_saved_inputs([(call, offset) for call, offset, _ in found if offset in recorded])
-            if self.viewpoint.is_mpi_batch and any(it.state == Stored.DONE and not it.has_all_ranks for it in some):
+                yield from self._check_saved_inputs([(call, offset) for call, offset, _ in rows if offset in recorded])
+            if self.viewpoint.is_mpi_batch and any(
+                call.state == Stored.DONE and not call.has_all_ranks for call in chunk
+            ):
                 self._warn_once(ONE_RANK.format(self.viewpoint.name))
-            accept_reused(self.queue, (call.offset for call in some if call.state == Stored.DONE))
-            blocked = [call for call in some if call.state in (UNFIT, Stored.FAILED)]
+            accept_reused(self.queue, (call.offset for call in chunk if call.state == Stored.DONE))
+
+            blocked = [call for call in chunk if call.state in (UNFIT, Stored.FAILED)]
             spares = [Wanted(job_id(b"", call.id.encode()), call.batch, call.index) for call in blocked]
             yield from self.find(spares, reuse)
             for call, spare in zip(blocked, spares, strict=True):
@@ -245,44 +260,50 @@ class StoredResults:
             return
         except AlreadyExists:
             yield from self.find(calls, reuse)
-        left = [index for index, call in enumerate(calls) if call.offset is None]
-        if len(calls) == 1 and left:
+
+        missing_indexes = [index for index, call in enumerate(calls) if call.offset is None]
+        if len(calls) == 1 and missing_indexes:
             calls[0].offset = yield from _send(producer, batch)
             return
-        for some in filter(None, (left[: len(left) // 2], left[len(left) // 2 :])):
-            yield from self.add(producer, part_of(batch, some), [calls[index] for index in some], reuse)
+        for half in filter(
+            None, (missing_indexes[: len(missing_indexes) // 2], missing_indexes[len(missing_indexes) // 2 :])
+        ):
+            yield from self.add(producer, part_of(batch, half), [calls[index] for index in half], reuse)
 
     def _compare_options(self, reuse_ms: int) -> Steps[None]:
         try:
             options = (yield Request("describe", {"name": self.queue})).body.get("options", {})
         except PermissionDenied:  # A user who may only push cannot see the options.
             return
-        kept_ms, name = min((options.get(f"{name}_ms", reuse_ms), name) for name in ("result_ttl", "unique"))
-        if kept_ms < reuse_ms < ANY_AGE_MS:
-            wanted = duration_text(reuse_ms)
+        retention_ms, name = min((options.get(f"{name}_ms", reuse_ms), name) for name in ("result_ttl", "unique"))
+        if retention_ms < reuse_ms < ANY_AGE_MS:
+            reuse_text = duration_text(reuse_ms)
             log.warning(
                 "reuse is %s, but the %s of the queue %s is %s, so older results are computed again: "
                 "penstock queue configure %s --result-ttl %s --unique %s",
-                wanted, name, self.queue, duration_text(kept_ms), self.queue, wanted, wanted,
+                reuse_text, name, self.queue, duration_text(retention_ms), self.queue, reuse_text, reuse_text,
             )  # fmt: skip
 
     def _exchange(self, name: str, parts: Parts) -> Steps[list[str]]:
         """Store the digests of a function's parts for the next run, and return the parts that differ from the last."""
         table = Reference(self.queue, "", "", "", "").table
         key = f"{self._user}/reuse/{sha256(name.encode(errors='replace')).hexdigest()[:32]}"
-        now = {part.encode(errors="replace").decode(): digest[:4] for part, digest in parts.items()}
+        current = {part.encode(errors="replace").decode(): digest[:4] for part, digest in parts.items()}
         try:
-            before = yield from rows.get(self._connection, table, key)
-            if before != now:
-                yield from rows.put(self._connection, table, key, now, rows.KEPT_S)
+            previous = yield from rows.get(self._connection, table, key)
+            if previous != current:
+                yield from rows.put(self._connection, table, key, current, rows.KEPT_S)
         except _NO_TABLE as error:  # The comparison only explains, so reuse works without it.
             log.debug("the fingerprint of %s cannot be compared with that of the last run: %s", name, error)
             return []
-        if not isinstance(before, dict):
+
+        if not isinstance(previous, dict):
             return []
-        if (VERSION in now) != (VERSION in before):  # A version replaces the other parts, so they cannot be compared.
+        if (VERSION in current) != (
+            VERSION in previous
+        ):  # A version replaces the other parts, so they cannot be compared.
             return [VERSION]
-        changed = {part for part in now.keys() | before.keys() if now.get(part) != before.get(part)}
+        changed = {part for part in current.keys() | previous.keys() if current.get(part) != previous.get(part)}
         # A changed module already explains the changes of its functions and constants.
         return sorted(part for part in changed if f"the module {part.rpartition(' in ')[2]}" not in changed)
 

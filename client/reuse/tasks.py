@@ -61,7 +61,7 @@ def identify(
         for option in _EXCLUDING:
             if options.get(option) is not None and not ("after" in option and spec.headers.get(FROM_PARENTS)):
                 raise Doubt(f"its job has the option {option}")
-        if any(each and each.get("ranks") for each in options.get("needs") or ()):
+        if any(needs and needs.get("ranks") for needs in options.get("needs") or ()):
             raise Doubt("its jobs have different numbers of ranks")
         fingerprint = fingerprint_of(spec.source)
         fingerprint.function = spec.source.function  # A versioned fingerprint holds only the version.
@@ -69,22 +69,24 @@ def identify(
     except Doubt as doubt:
         stored.warn(name, doubt)
         return spec, [], str(doubt)
+
     name = spec.source._job_name or name  # This tells different tasks with one name and `version` apart.
     parts = with_options(fingerprint.parts, spec) | {"the name": name.encode()}
     prefix, tally.changed = yield from stored.prepare(name, parts, spec.reuse.age_ms)
-    earlier = b"" if spec.inputs else stored.earlier_prefix(parts)
+    earlier_prefix = b"" if spec.inputs else stored.earlier_prefix(parts)
+
     headers = {REUSE: check_of(fingerprint), RECORDED: record_key(prefix, spec.source._version)}
     is_mpi_batch = bool(spec.source.batch and spec.source.collective)
     stored.viewpoint = Viewpoint(name, os.getcwd(), unwatched=tally.unwatched.add, is_mpi_batch=is_mpi_batch)
     prefix += yield from origins(spec.queue, spec.inputs)
-    return spec.with_headers(headers), [ids_of(prefix, earlier, each) for each in digests], ""
+    return spec.with_headers(headers), [ids_of(prefix, earlier_prefix, digest) for digest in digests], ""
 
 
 def submit_reusing(
     stored: StoredResults, producer: BaseProducer[Any], spec: JobSpec, packed: PackedJobs, is_single: bool,
-    count: Callable[[int], object], on_skip: OnSkip | None = None,
+    on_reused: Callable[[int], object], on_skip: OnSkip | None = None,
 ) -> Steps[tuple[QueueRef, list[Span], int]]:  # fmt: skip
-    """Like `submit_many`, but return existing jobs for the calls that have one. `count` is told how many are done."""
+    """Like `submit_many`, but return existing jobs for the calls that have one. `on_reused` gets how many are done."""
     tally = Tally(str(spec))
     offsets = list[Any]()
     spec, ids, doubt = yield from identify(stored, spec, packed, tally)
@@ -94,22 +96,29 @@ def submit_reusing(
     else:
         ref = QueueRef(producer.queue)
         for batch in batches_of(producer, spec, packed):
-            some = ids[len(offsets) : len(offsets) + len(batch.bodies)]
-            calls = [Wanted(id, batch, index, earlier=earlier) for index, (id, earlier) in enumerate(some)]
+            batch_ids = ids[len(offsets) : len(offsets) + len(batch.bodies)]
+            calls = [Wanted(id, batch, index, earlier=earlier) for index, (id, earlier) in enumerate(batch_ids)]
             for call, header in zip(calls, batch.headers or (), strict=True):
                 if header and LABELS in header:  # A job keeps its labels, so other labels need another job.
-                    call.id, call.earlier = (job_id(it.encode(), header[LABELS]) for it in (call.id, call.earlier))
+                    call.id, call.earlier = (
+                        job_id(call_id.encode(), header[LABELS]) for call_id in (call.id, call.earlier)
+                    )
+
             yield from ref.tie(stored.find(calls, spec.reuse))
             if ref.incarnation is None:
                 yield from ref.ask()
             yield from find_earlier(stored, calls, spec.reuse)
-            if new := missing(calls):
-                yield from stored.add(producer, part_of(batch, new), [calls[index] for index in new], spec.reuse)
+            if new_indexes := missing(calls):
+                yield from stored.add(
+                    producer, part_of(batch, new_indexes), [calls[index] for index in new_indexes], spec.reuse
+                )
+
             tally.add([call.state for call in calls])
             offsets += [(call.first or call).offset for call in calls]
         submitted = ref, spans_of(offsets), 0
         yield from keep_together(producer._connection, producer.queue, submitted[1])
-    count(tally.reused)
+
+    on_reused(tally.reused)
     if not is_single or (tally.unwatched and tally.name not in stored.reported):
         stored.reported.update([tally.name] if tally.unwatched else [])
         tally.report()

@@ -37,8 +37,8 @@ class KnownNodes:
             return
         self.members_index = hello["members_index"]
         self.listed = nodes = dict(zip(hello["nodes"], hello["keys"], strict=True))
-        own = {endpoint: key for endpoint, key in self.keys.items() if key in nodes.values()}
-        self.keys = own | {endpoint: key for endpoint, key in nodes.items() if key not in own.values()}
+        retained = {endpoint: key for endpoint, key in self.keys.items() if key in nodes.values()}
+        self.keys = retained | {endpoint: key for endpoint, key in nodes.items() if key not in retained.values()}
 
     def is_elsewhere(self, error: NotPrimary) -> bool:
         """Return whether the error redirects to a loopback address that belongs to another machine."""
@@ -53,8 +53,9 @@ class KnownNodes:
             return None
         if not self.keys:
             return None if self.is_elsewhere(error) else error.endpoint
-        own = next((endpoint for endpoint, key in self.keys.items() if key == error.key), None)
-        if own is None and error.key:
-            own = error.endpoint
-            self.keys[own] = error.key
-        return own
+
+        primary_endpoint = next((endpoint for endpoint, key in self.keys.items() if key == error.key), None)
+        if primary_endpoint is None and error.key:
+            primary_endpoint = error.endpoint
+            self.keys[primary_endpoint] = error.key
+        return primary_endpoint

@@ -69,19 +69,22 @@ class Merged(Request):
         members = self.members
         if len(members) == 1:
             return members[0]
+
         ids = {"ids": [job.args["ids"][0] for job in members]} if "ids" in self.args else {}
         self.args = {**self.args, "count": len(members), **ids}
         bodies, headers = zip(*[job.packed for job in members], strict=True)
-        array = Packer().pack_array_header(len(members))
-        is_plain = headers.count(b"\xc0") == len(headers)
-        self.payload = b"".join([b"\x92", array, *bodies, *(headers[:1] if is_plain else (array, *headers))])
+        array_header = Packer().pack_array_header(len(members))
+        is_headerless = headers.count(b"\xc0") == len(headers)
+        self.payload = b"".join(
+            [b"\x92", array_header, *bodies, *(headers[:1] if is_headerless else (array_header, *headers))]
+        )
         return self
 
     def distribute(self) -> list[Submission]:
         """Give each submission its part of the reply, or a copy of the error, and return the submissions."""
-        for at, job in enumerate(self.members):
+        for index, job in enumerate(self.members):
             if self.error is None:
-                job.body = {**self.body, "offset": self.body["offset"] + at, "count": 1}
+                job.body = {**self.body, "offset": self.body["offset"] + index, "count": 1}
             else:
                 job.error = copy(self.error)
             job.sequence = self.sequence

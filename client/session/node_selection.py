@@ -67,6 +67,7 @@ class NodeSelection:
                 # Start a new round of attempts. A node whose connection was merely lost may be tried again at once, but
                 # a node that said it is not the primary would refuse again.
                 self._tried = {self._at} if self._refused else set()
+
         if self._choose(now_ms) is not None:
             return 0
         self._tried.clear()
@@ -77,9 +78,9 @@ class NodeSelection:
         """Return an endpoint that has not been tried in this round, or None. The current endpoint comes last."""
         if self._hint is not None and self._open(self._hint, now_ms):
             return self._hint
-        after = self.endpoints.index(self._at) + 1 if self._at in self.endpoints else 0
-        in_turn = self.endpoints[after:] + self.endpoints[:after]
-        return next((endpoint for endpoint in in_turn if self._open(endpoint, now_ms)), None)
+        start = self.endpoints.index(self._at) + 1 if self._at in self.endpoints else 0
+        rotated = self.endpoints[start:] + self.endpoints[:start]
+        return next((endpoint for endpoint in rotated if self._open(endpoint, now_ms)), None)
 
     def _open(self, endpoint: str, now_ms: int) -> bool:
         return endpoint not in self._tried and self._shunned.get(endpoint, 0) <= now_ms

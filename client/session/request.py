@@ -20,7 +20,7 @@ class Request:
         counted: Whether the request changes something. Its sequence number then makes a repeat harmless.
         wait_ms: How long the request may wait at the broker.
         deadline_ms: When the request fails with Timeout. A large transfer can postpone it if there is `patience_ms`.
-        patience_ms: How long the reply may be overdue while no data moves, or 0.
+        overdue_max_ms: How long the reply may be overdue while no data moves, or 0.
         outage_ms: How long the request outlasts an outage, if that is longer than the session's `retry_for`.
         last_ms: The caller's own deadline, which nothing postpones, or None.
         single: If true, the request fails instead of being repeated when its connection is lost.
@@ -56,6 +56,7 @@ class Request:
         self.single = single
         self.then = then
         self.orphaned = orphaned
+
         self.done = False
         self.body: dict[str, Any] = {}
         self.data: bytes | None = None

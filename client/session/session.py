@@ -108,6 +108,7 @@ class Session:
         self.revision = 1  # the protocol revision that the current node supports
         self.read_only = bool(hello.get("read_only"))
         self.known_nodes = KnownNodes(endpoints, address, machine)
+
         self._learn_ms = NEVER_MS  # when to refresh the list of nodes
         # the authentication error from each endpoint since the last successful `hello`
         self._rejections: dict[str, Unauthenticated] = {}
@@ -120,6 +121,7 @@ class Session:
         self._transfers = Transfers()
         self._asks_progress = True  # False for a node before 0.7.0, which refuses a hello that asks for notices.
         self.outstanding = self._window.outstanding  # requests that were sent and have no reply, by sequence number
+
         self._retry_ms = now_ms
         self._deadline_ms = 0  # the deadline for connecting or for the reply to `hello`
         self._lost_ms = now_ms  # when the last working connection was lost
@@ -150,6 +152,7 @@ class Session:
             )
             self._finish(request, error)
             return
+
         is_busy = self.sends or self.held or self._window.merged or self._window.writes >= WRITES_AHEAD
         if is_busy and type(request) is Submission and self.state is READY:
             queue = request.args["queue"]
@@ -159,6 +162,7 @@ class Session:
                 if merged is not None:
                     self._start_jobs(merged, WORTHWHILE, now_ms)
             return
+
         if self.held:
             self._release(now_ms, WORTHWHILE)  # No other request may overtake the jobs.
         self._start(request, now_ms)
@@ -166,16 +170,16 @@ class Session:
     def send_held(self, now_ms: int) -> None:
         """Send the single jobs that have gathered, unless the broker is still busy with earlier requests."""
         if self._window.writes < WRITES_AHEAD:
-            for queue in [each for each in self.held if each not in self._window.merged]:
+            for queue in [name for name in self.held if name not in self._window.merged]:
                 self._start(self.held.pop(queue).seal(), now_ms)
 
-    def _release(self, now_ms: int, least: int = 0) -> None:
+    def _release(self, now_ms: int, min_jobs: int = 0) -> None:
         while self.held:
-            self._start_jobs(self.held.pop(next(iter(self.held))), least, now_ms)
+            self._start_jobs(self.held.pop(next(iter(self.held))), min_jobs, now_ms)
 
-    def _start_jobs(self, merged: Merged, least: int, now_ms: int) -> None:
-        """Start one request for these jobs if there are at `least` so many, and otherwise one for each job."""
-        for request in (merged.seal(),) if len(merged.members) >= least else merged.members:
+    def _start_jobs(self, merged: Merged, min_jobs: int, now_ms: int) -> None:
+        """Start one request for these jobs if there are at least `min_jobs`, and otherwise one for each job."""
+        for request in (merged.seal(),) if len(merged.members) >= min_jobs else merged.members:
             self._start(request, now_ms)
 
     def _start(self, request: Request, now_ms: int) -> None:
@@ -211,7 +215,7 @@ class Session:
             self._send_hello(now_ms)
 
     def note_movement(self, since_ms: int, now_ms: int) -> None:
-        """Handle the news that data has crossed the connection in bulk at some time after `since_ms`."""
+        """Record that data has crossed the connection in bulk at some time after `since_ms`."""
         self._failure_detector.note_movement(since_ms)
         self._transfers.note_movement(since_ms, now_ms)
 
@@ -237,6 +241,7 @@ class Session:
                 self._fail_all(error)
             self.disconnected(now_ms, str(error))
             return
+
         self._rejections[self.endpoint or ""] = error
         self._answering[self.endpoint] = None
         self._why = str(error)
@@ -251,6 +256,7 @@ class Session:
         if status == wire.PROGRESS:
             self._note_progress(request, body, now_ms)
             return
+
         if request is None:
             self._failure_detector.received(now_ms)
             if sequence == 0 and self.state is State.GREETING:
@@ -259,6 +265,7 @@ class Session:
                 self.revision = int(body.get("revision", self.revision))
                 self._learn(body, now_ms)
             return  # the message answers no outstanding request: it is a reply to `hello` or a ping, or a duplicate
+
         self._transfers.answered_ms = now_ms
         self._transfers.answered_asked_ms = request.asked_ms
         if status == "ok":
@@ -274,6 +281,7 @@ class Session:
         else:
             self._failure_detector.received(now_ms)
             self._refused(request, with_python_names(from_body(status, body), request.args), now_ms)
+
         if self._window.waiting or self._window.waiting_to_park:
             self._send_waiting(now_ms)
 
@@ -281,11 +289,13 @@ class Session:
         """Reconnect, ping or time out requests as needed. Call this no later than `next_ms`."""
         if self.state is State.CLOSED:
             return
+
         self._release(now_ms)  # From now on, the timeouts below apply to these jobs.
         self._end_timed(now_ms)
         if self.state is State.READY:
             self._tick_ready(now_ms)
             return
+
         self._end_unserved(now_ms)
         if self.state is State.DISCONNECTED:
             if now_ms >= self._retry_ms:
@@ -306,15 +316,15 @@ class Session:
 
     def next_ms(self, now_ms: int) -> int:
         """Return the latest time at which `tick` must run."""
-        timed = min((r.deadline_ms or 0 for r in self._window.timed), default=now_ms + IDLE_CHECK_MS)
+        deadline_ms = min((request.deadline_ms or 0 for request in self._window.timed), default=now_ms + IDLE_CHECK_MS)
         match self.state:
             case State.READY:
-                quiet = self.check_ms if self.outstanding else IDLE_CHECK_MS
-                return min(timed, self._sent_ms + self.timeout_ms // 3, now_ms + quiet, self._learn_ms)
+                interval_ms = self.check_ms if self.outstanding else IDLE_CHECK_MS
+                return min(deadline_ms, self._sent_ms + self.timeout_ms // 3, now_ms + interval_ms, self._learn_ms)
             case State.DISCONNECTED:
-                return min(timed, self._retry_ms)
+                return min(deadline_ms, self._retry_ms)
             case State.CONNECTING | State.GREETING:
-                return min(timed, self._deadline_ms, now_ms + WAITING_CHECK_MS)
+                return min(deadline_ms, self._deadline_ms, now_ms + WAITING_CHECK_MS)
             case State.CLOSED:
                 return now_ms + IDLE_CHECK_MS
 
@@ -338,6 +348,7 @@ class Session:
         if was_ready:
             self._lost_ms = now_ms
             self._end_single()
+
         self._disconnect()
         pause_ms = self._node_selection.failed(now_ms, was_ready=was_ready, silent=silent)
         self._retry_ms = now_ms + pause_ms
@@ -379,7 +390,7 @@ class Session:
     def _begin(self, body: Mapping[str, Any], now_ms: int) -> None:
         try:
             session = body["session"]
-            last = int(body["last"])
+            last_sequence = int(body["last"])
             limits = body["limits"]
             self._window.size, self._window.parked_max = int(limits["window"]), int(limits["parked"])
             self.timeout_ms = int(limits["session_timeout_ms"])
@@ -392,6 +403,7 @@ class Session:
             term = self.terms.note(body.get("term"))
         except (KeyError, TypeError, ValueError) as error:
             raise ProtocolError(f"the reply to hello has a missing or wrong field: {error}") from error
+
         self._learn(body, now_ms)
         self._rejections.clear()
         self._answering.clear()
@@ -400,17 +412,20 @@ class Session:
                 raise ProtocolError(f"the answer to hello has the session {session!r}")
             self.id = session
             self.epoch += 1
-            self._window.count_from(last + 1)
+            self._window.count_from(last_sequence + 1)
+
         self.state = State.READY
         self._sent_ms = now_ms
         self._unserved = None
-        for request, hopeless in self._transfers.take_hopeless(self.endpoint):
-            if self.outstanding.get(request.sequence) is request and not 0 < request.sequence <= last:
-                self._give_up(request, hopeless)
+
+        for request, size_error in self._transfers.take_hopeless(self.endpoint):
+            if self.outstanding.get(request.sequence) is request and not 0 < request.sequence <= last_sequence:
+                self._give_up(request, size_error)
         for request in self._window.unanswered():
             if term is not None and request.op == "rows_changes" and request.args["after"] >= term.start:
                 request.args = {**request.args, "wait_ms": 0}  # A restore has taken this position back.
                 request.frames = wire.request(request.op, request.sequence, request.args, request.payload)
+
         for request in self._window.outstanding.values():
             request.sent_ms = now_ms
             if request.wait_ms and not request.done and self._shorten_wait(request, now_ms):
@@ -424,11 +439,11 @@ class Session:
         Also schedule another ping if the list of nodes or the broker's protocol revision may still change.
         """
         # A read-only client sticks to the nodes that it was given.
-        follows = "keys" in body and bool(self.known_nodes.keys) and not self.read_only
-        if follows:
+        follows_nodes = "keys" in body and bool(self.known_nodes.keys) and not self.read_only
+        if follows_nodes:
             self.known_nodes.learn(body)
             self._node_selection.endpoints = [*self.known_nodes.keys]
-        self._learn_ms = now_ms + LEARN_MS if follows or self.revision < wire.REVISION else NEVER_MS
+        self._learn_ms = now_ms + LEARN_MS if follows_nodes or self.revision < wire.REVISION else NEVER_MS
 
     # -- requests --------------------------------------------------------------------------------------------------
 
@@ -537,15 +552,15 @@ class Session:
 
         `refused` is the request that got the SessionExpired error, or None if `hello` got it.
         """
-        gone = SessionExpired(
+        error = SessionExpired(
             "the session ended before the answer came: the request may or may not have been carried out",
             "check whether it was done before you repeat it",
         )
         for request in self._window.expire(*(self._forgotten or (refused, self.link))):
-            self._finish(request, gone)
+            self._finish(request, error)
         for request in self._window.unanswered():
             if type(request) is KeptRequest:
-                self._give_up(request, gone)
+                self._give_up(request, error)
         self.id = None
 
     # -- timeouts --------------------------------------------------------------------------------------------------
@@ -553,11 +568,13 @@ class Session:
     def _tick_ready(self, now_ms: int) -> None:
         if now_ms - self._sent_ms >= self.timeout_ms // 3 or now_ms >= self._learn_ms:
             self._probe(now_ms)
+
         grace_ms = self._transfers.compute_grace(self.outstanding.values())
         if now_ms > self._transfers.extend(self._window.expected_since_ms(now_ms, parked=True), DROPPED_MS + grace_ms):
             # Drop the connection, because reconnecting sends all outstanding requests again.
             self.disconnected(now_ms, f"{self.endpoint} left a request unanswered")
             return
+
         # With several nodes, check the primary even during a long poll, so that a frozen primary is noticed early.
         match self._failure_detector.judge(
             self._window.expected_since_ms(now_ms, parked=self._node_selection.lone), now_ms, grace_ms
@@ -577,9 +594,13 @@ class Session:
         self._learn_ms = max(self._learn_ms, now_ms + LEARN_MS)
 
     def _end_timed(self, now_ms: int) -> None:
-        late = [r for r in self._window.timed if r.deadline_ms is not None and now_ms >= r.deadline_ms]
-        grace_ms = self._transfers.compute_grace(self.outstanding.values()) if late else 0
-        for request in late:
+        overdue = [
+            request
+            for request in self._window.timed
+            if request.deadline_ms is not None and now_ms >= request.deadline_ms
+        ]
+        grace_ms = self._transfers.compute_grace(self.outstanding.values()) if overdue else 0
+        for request in overdue:
             if request.patience_ms and self.state is READY:
                 later_ms = self._transfers.extend(request.asked_ms + request.wait_ms, request.patience_ms + grace_ms)
                 request.deadline_ms = min(later_ms, request.last_ms or NEVER_MS)
@@ -630,9 +651,10 @@ class Session:
         waited_s = self._retry_ms_of(request) / 1000
         names = ", ".join(self._node_selection.endpoints)
         if (unreachable := self._describe_unreachable()) and (self._unserved or not self._rejections):
-            kind = Timeout if self._unserved is None else NoQuorum
+            error_class = Timeout if self._unserved is None else NoQuorum
             hint = "check that the primary runs, and that the network and firewalls let this machine reach it"
-            return kind(f"{op!r} reached no primary within {waited_s:g} s: {unreachable}", hint)
+            return error_class(f"{op!r} reached no primary within {waited_s:g} s: {unreachable}", hint)
+
         if isinstance(self._unserved, LimitReached):
             # A client that has never connected gets the LimitReached error. Other clients get a retryable Timeout
             # below.
@@ -643,13 +665,14 @@ class Session:
             return NoQuorum(message, self._unserved.hint)
         for rejection in self._rejections.values():
             return rejection
-        why = f"{self._why}; " if self._why else ""
+
+        reason = f"{self._why}; " if self._why else ""
         remedy = "does a broker run there, and is the network up? `penstock serve` and `penstock up` start a broker"
-        return Timeout(f"{op!r} found no broker at {names} within {waited_s:g} s", why + remedy)
+        return Timeout(f"{op!r} found no broker at {names} within {waited_s:g} s", reason + remedy)
 
     def _end_single(self) -> None:
         """Fail the requests that are meant for one specific node, because its connection is lost."""
-        for request in [each for each in self._window.outstanding.values() if each.single]:
+        for request in [candidate for candidate in self._window.outstanding.values() if candidate.single]:
             self._window.settle(request)
             self._finish(request, Closed(f"{self.endpoint}: the connection was lost before the answer came"))
 

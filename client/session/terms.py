@@ -27,9 +27,9 @@ class Terms:
 
     def note(self, reported: Sequence[int] | None) -> Term | None:
         """Record the term from a reply to `hello`, and return it if it has changed. Not every node reports a term."""
-        before = self._current
+        previous = self._current
         self._current = None if reported is None else Term(*reported[:2])
-        if before is None or self._current in (None, before):
+        if previous is None or self._current in (None, previous):
             return None
         assert self._current is not None
         self._changes.append(self._current)

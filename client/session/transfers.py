@@ -44,48 +44,49 @@ class Transfers:
     def compute_grace(self, outstanding: Collection[Request]) -> int:
         """Return for how many more milliseconds than usual the node may be silent."""
         size = sum(size for size in map(self._measure, outstanding) if size >= LARGE_BYTES)
-        failed = (sum(times) for request, times in self._attempts.items() if not request.done)
-        failed_ms = min(CROSSING_MS, max(failed, default=0))
+        failed_totals_ms = (sum(times) for request, times in self._attempts.items() if not request.done)
+        failed_ms = min(CROSSING_MS, max(failed_totals_ms, default=0))
         return size // (HANDLED_BYTES_PER_MS if self.has_counters else ASSUMED_BYTES_PER_MS) + 2 * failed_ms
 
-    def extend(self, due_ms: int, patience_ms: int) -> int:
-        """Return how long to wait for a reply that became due at `due_ms`, and may be `patience_ms` late.
+    def extend(self, due_ms: int, overdue_max_ms: int) -> int:
+        """Return how long to wait for a reply that became due at `due_ms`, and may be `overdue_max_ms` late.
 
         Traffic counts only while the reply may still be behind it, and not once later requests are answered.
         """
         if self.answered_asked_ms > due_ms:
-            return due_ms + patience_ms
-        return max(max(due_ms, self._moved_since_ms) + patience_ms, self._moved_ms + RECHECK_MS)
+            return due_ms + overdue_max_ms
+        return max(max(due_ms, self._moved_since_ms) + overdue_max_ms, self._moved_ms + RECHECK_MS)
 
     def note_break(self, endpoint: str | None, outstanding: Collection[Request], now_ms: int) -> None:
         """Remember what was under way when a connection was lost or given up."""
-        stuck = [each for each in outstanding if each in self._reply_bytes][:1]
-        stuck = stuck or [each for each in outstanding if self._measure(each) >= LARGE_BYTES][:1]
+        stuck = [request for request in outstanding if request in self._reply_bytes][:1]
+        stuck = stuck or [request for request in outstanding if self._measure(request) >= LARGE_BYTES][:1]
         if not stuck and not self.has_counters:  # An older broker does not announce its large replies.
             stuck = [*outstanding]
-        self._broken = endpoint, {each: now_ms - max(each.sent_ms, self.answered_ms) for each in stuck}
+        self._broken = endpoint, {request: now_ms - max(request.sent_ms, self.answered_ms) for request in stuck}
 
     def take_hopeless(self, endpoint: str | None) -> list[tuple[Request, TooLarge]]:
         """Count the failed attempts after a reconnect, and return the requests that should not be sent again.
 
         The link is to blame only if the same node serves the client again.
         """
-        (before, stuck) = self._broken
+        (previous_endpoint, stuck) = self._broken
         self._broken = (None, {})
+
         hopeless = []
-        if before == endpoint:
+        if previous_endpoint == endpoint:
             for request, lasted_ms in stuck.items():
                 times = self._attempts.setdefault(request, [])
                 times.append(lasted_ms)
                 size = self._measure(request)
                 if (
                     size >= LARGE_BYTES
-                    and sum(each >= CROSSING_MS for each in times) >= ATTEMPTS_MAX
+                    and sum(attempt_ms >= CROSSING_MS for attempt_ms in times) >= ATTEMPTS_MAX
                     and not request.done
                 ):
-                    what = "the reply to" if request in self._reply_bytes else "the request"
+                    subject = "the reply to" if request in self._reply_bytes else "the request"
                     error = TooLarge(
-                        f"{what} {request.op!r} has {size / 2**20:.1f} MiB, and did not get through the link "
+                        f"{subject} {request.op!r} has {size / 2**20:.1f} MiB, and did not get through the link "
                         f"to {endpoint} in {len(times)} attempts and {sum(times) // 1000} s",
                         "one message must cross the link in 30 s: use smaller messages or a faster link, or pass the "
                         "data as a job's argument, which is sent in parts",

@@ -101,6 +101,7 @@ class Window:
             self._check_size(request, frames)
             self._large[sequence] = size
             self._large_bytes += size
+
         request.frames = frames
         request.sequence = sequence
         if request.counted:
@@ -111,6 +112,7 @@ class Window:
             self.writes += 1
             if type(request) is Merged:
                 self.merged.add(request.args["queue"])
+
         request.link = link
         request.sent_ms = now_ms
         self.outstanding[sequence] = request
@@ -118,10 +120,11 @@ class Window:
 
     def _check_size(self, request: Request, frames: list[bytes]) -> None:
         """Raise TooLarge for frames that the broker would drop without a reply, causing endless retries."""
-        most = wire.header_max(request.payload)
-        if len(frames[1]) > most:
+        header_max = wire.header_max(request.payload)
+        if len(frames[1]) > header_max:
             raise TooLarge(
-                f"{request.op!r} has arguments of {len(frames[1])} bytes, the broker takes {most}", "send less at once"
+                f"{request.op!r} has arguments of {len(frames[1])} bytes, the broker takes {header_max}",
+                "send less at once",
             )
         if max(map(len, frames)) > self.frame_max + FRAME_SLACK_BYTES:
             raise TooLarge(
@@ -168,25 +171,26 @@ class Window:
         Requests that were certainly not carried out are queued for the next session. `refused` is the request that got
         SessionExpired on the connection `link`, or None if `hello` got it.
         """
-        again: list[Request] = []
+        to_repeat: list[Request] = []
         unknown: list[Request] = []
-        surely_undone = False
+        is_known_undone = False
         for request in self.outstanding.values():
             # The broker handles a connection's requests in order, so all requests after the refused one were refused
             # too.
-            surely_undone = surely_undone or request is refused
+            is_known_undone = is_known_undone or request is refused
             if request.done:
                 continue
-            if not request.counted or (surely_undone and request.link == link and request.op not in LEASE_OPS):
+            if not request.counted or (is_known_undone and request.link == link and request.op not in LEASE_OPS):
                 request.sequence = 0
-                again.append(request)
+                to_repeat.append(request)
             else:
                 unknown.append(request)
+
         self.outstanding.clear()
         self.writes = self._parked = self._large_bytes = 0
         self._large.clear()
         self.merged.clear()
-        for request in reversed(again):
+        for request in reversed(to_repeat):
             self._queue_of(request).appendleft(request)
         return unknown
 
@@ -195,8 +199,11 @@ class Window:
 
         With `parked`, the reply to a long-polling request is due only when its wait is over.
         """
-        each = self.outstanding.values()
-        return min((max(r.sent_ms, r.asked_ms + r.wait_ms if parked else 0) for r in each), default=now_ms)
+        requests = self.outstanding.values()
+        return min(
+            (max(request.sent_ms, request.asked_ms + request.wait_ms if parked else 0) for request in requests),
+            default=now_ms,
+        )
 
     def unanswered(self) -> list[Request]:
         """Return all unanswered requests: first those that were sent, then those that are waiting to be sent."""

@@ -27,29 +27,37 @@ def read_calls(
 
     Of the jobs of tasks, only the `listed` are read.
     """
-    named = dict[int, JobRow]()
+    listed_rows = dict[int, JobRow]()
     rows = dict[int, JobRow]()
     with suppress(PermissionDenied):  # The user may see statistics, but not the jobs.
         for offset in listed:
-            named |= yield from rows_between(queue, offset, offset + 1, True)
-        if any(row.call for row in named.values()) and sum(count for _, count in spans) <= NAMED_MAX:
+            listed_rows |= yield from rows_between(queue, offset, offset + 1, True)
+        if any(row.call for row in listed_rows.values()) and sum(count for _, count in spans) <= NAMED_MAX:
             for first, count in spans:
                 rows |= yield from rows_between(queue, first, first + count, False)
+
     groups: dict[str, list[JobRow]] = {}
     for row in rows.values():
         if not row.retried_as:
             groups.setdefault((row.call or row.task or "").partition("(")[0], []).append(row)
-    calls = {offset: text for offset, row in (rows | named).items() if (text := row.call or _call_of_task(row))}
-    return calls, [_sum_up(name, some) for name, some in groups.items()], any(row.call for row in named.values())
+
+    calls = {offset: text for offset, row in (rows | listed_rows).items() if (text := row.call or _call_of_task(row))}
+    return (
+        calls,
+        [_sum_up(name, group) for name, group in groups.items()],
+        any(row.call for row in listed_rows.values()),
+    )
 
 
 def _call_of_task(row: JobRow) -> str:
     if not isinstance(row.arguments, dict):
         return ""
-    if row.task == COMMAND and isinstance(words := row.arguments.get("command"), list):
-        return shortened(" ".join(map(str, words)), CALL_SHOWN)
-    words = [f"{key}={shortened(repr(it)) if type(it) in SCALARS else '...'}" for key, it in row.arguments.items()]
-    text = shortened(", ".join(words + ["..."] * (not row.has_all_arguments)), CALL_SHOWN)
+    if row.task == COMMAND and isinstance(argv := row.arguments.get("command"), list):
+        return shortened(" ".join(map(str, argv)), CALL_SHOWN)
+    argv = [
+        f"{key}={shortened(repr(value)) if type(value) in SCALARS else '...'}" for key, value in row.arguments.items()
+    ]
+    text = shortened(", ".join(argv + ["..."] * (not row.has_all_arguments)), CALL_SHOWN)
     if pool_option(row.task):
         return ""
     if row.task:

@@ -61,18 +61,18 @@ class Period(NamedTuple):
     how: str
 
 
-def read_jobs(queue: str, spans: Sequence[Span], take: Callable[[Part], None]) -> Steps[int]:
-    """Pass all these jobs and all their retries to `take`, and return the broker's time in milliseconds.
+def read_jobs(queue: str, spans: Sequence[Span], on_part: Callable[[Part], None]) -> Steps[int]:
+    """Pass all these jobs and all their retries to `on_part`, and return the broker's time in milliseconds.
 
     Raises NotFound if a job never existed.
     """
     now_ms = 0
-    own = distinct(spans)
-    left = own
+    study_spans = distinct(spans)
+    remaining = study_spans
     generation = 0
-    while left:
+    while remaining:
         retries: list[Span] = []
-        for first, count in left:
+        for first, count in remaining:
             end = first + count
             while first < end:
                 body = yield from _ask("job_runs", {"queue": queue, "offset": first, "count": end - first})
@@ -80,25 +80,25 @@ def read_jobs(queue: str, spans: Sequence[Span], take: Callable[[Part], None]) -
                 for part in [_part_of(row, generation, saved) for row in body["jobs"]]:
                     if part.status == JobStatus.UNKNOWN:
                         raise NotFound(f"job {queue}/{part.first} does not exist", f"see `penstock job list {queue}`")
-                    take(part)
+                    on_part(part)
                     if part.again is not None and part.again[0] == queue and part.again[1] > part.first:
-                        retries += _outside(own, part.again[1], part.again[1] + part.count)
+                        retries += _outside(study_spans, part.again[1], part.again[1] + part.count)
                 first = body["next"]
                 now_ms = body["now_ms"]
-        left = distinct(retries)
+        remaining = distinct(retries)
         generation = generation + 1
     return now_ms
 
 
 def read_periods(since_ms: int, queue: str | None = None) -> Steps[list[Period]]:
     """Return the periods of pools that lasted until `since_ms` or longer, oldest first."""
-    found: list[Period] = []
+    periods: list[Period] = []
     args = {"since_ms": max(0, since_ms), "after": 0, **({} if queue is None else {"queue": queue})}
     while True:
         body = yield from _ask("pool_history", args)
-        found += [Period._make(item[name] for name in Period._fields) for item in body["items"]]
+        periods += [Period._make(item[name] for name in Period._fields) for item in body["items"]]
         if not body["more"]:
-            return found
+            return periods
         args = args | {"after": body["items"][-1]["index"]}
 
 
@@ -112,8 +112,8 @@ def _ask(op: str, args: dict[str, Any]) -> Steps[dict[str, Any]]:
 def _part_of(row: Sequence[Any], generation: int, saved: Mapping[tuple[int, int], int]) -> Part:
     first, count, status, submitted_ms, ended_ms, reason, again, progress, attempts = row
     runs = [
-        Attempt(attempt, owner, how, Run._make(run), saved.get((first, attempt), 0))
-        for attempt, owner, how, run in attempts
+        Attempt(attempt, owner, attempt_status, Run._make(run), saved.get((first, attempt), 0))
+        for attempt, owner, attempt_status, run in attempts
     ]
     return Part(
         first, count, RETRIED if again else status, submitted_ms, ended_ms, reason, again, progress, runs, generation
@@ -122,11 +122,11 @@ def _part_of(row: Sequence[Any], generation: int, saved: Mapping[tuple[int, int]
 
 def _outside(spans: Sequence[Span], first: int, end: int) -> list[Span]:
     """Return the parts of [first, end) that are not in the sorted `spans`."""
-    found = []
+    gaps = []
     for start, count in spans[max(0, bisect_right(spans, (first, 0)) - 1) :]:
         if start >= end:
             break
         if first < start:
-            found.append((first, start - first))
+            gaps.append((first, start - first))
         first = max(first, start + count)
-    return [*found, (first, end - first)] if first < end else found
+    return [*gaps, (first, end - first)] if first < end else gaps

@@ -30,22 +30,22 @@ def fields_of(study: Summary) -> dict[str, Any]:
         "memory_shared": study.is_memory_shared, "cpu_cores": cores_used(study),
         "slowest": rows_of(study, study.slowest.jobs()), "largest": rows_of(study, study.largest.jobs()),
         "over_memory": study.over_memory_count, "errors": errors_of(study),
-        "lost_pools": [{"name": it.name, "host": it.host, "lost_ms": it.ended_ms} for it in study.lost_pools],
+        "lost_pools": [{"name": pool.name, "host": pool.host, "lost_ms": pool.ended_ms} for pool in study.lost_pools],
         "advice": [*advice_of(study)], "functions": study.functions,
     }  # fmt: skip
 
 
 def _percentiles(values: Distribution, convert: Any = float) -> dict[str, float] | None:
-    found = {f"p{percent}": values.percentile(percent) for percent in PERCENTILES} | {"max": values.most}
-    return {name: convert(value) for name, value in found.items()} if values.total else None
+    percentiles = {f"p{percent}": values.percentile(percent) for percent in PERCENTILES} | {"max": values.most}
+    return {name: convert(value) for name, value in percentiles.items()} if values.total else None
 
 
 def rows_of(study: Summary, jobs: list[Worst]) -> list[dict[str, Any]]:
     return [
-        {"id": f"{study.queue}/{it.offset}", "status": it.status, "seconds": it.seconds}
-        | {"memory_bytes": it.memory_bytes, "host": it.host or None}
-        | _call_of(study, it.offset)
-        for it in jobs
+        {"id": f"{study.queue}/{job.offset}", "status": job.status, "seconds": job.seconds}
+        | {"memory_bytes": job.memory_bytes, "host": job.host or None}
+        | _call_of(study, job.offset)
+        for job in jobs
     ]
 
 
@@ -67,9 +67,9 @@ def functions_of(study: Summary) -> list[dict[str, str]]:
     """Return the statuses and times of each function as text."""
     times = {"median": "median_seconds", "longest": "max_seconds", "total": "seconds"}
     return [
-        {"function": it["function"], "jobs": ", ".join(f"{count:,} {name}" for name, count in it["statuses"].items())}
-        | {title: "-" if it[key] is None else age_text(it[key]) for title, key in times.items()}
-        for it in study.functions
+        {"function": row["function"], "jobs": ", ".join(f"{count:,} {name}" for name, count in row["statuses"].items())}
+        | {title: "-" if row[key] is None else age_text(row[key]) for title, key in times.items()}
+        for row in study.functions
     ]
 
 
@@ -88,34 +88,41 @@ def headline(study: Summary) -> dict[str, str]:
     lines = {"jobs": f"{study.total:,} ({statuses_text(study)})"}
     if retried := sum(count for _, count, _ in study.retries):
         lines["jobs"] += f", after {_counted(retried, 'retry', 'retries')}"
+
     if (elapsed_s := study.elapsed_s) is not None:
-        left = "" if (left_s := study.left_s) is None else f", about {age_text(left_s)} left"
-        lines["elapsed"] = age_text(elapsed_s) + (f" so far{left}" if study.unfinished else "")
+        remaining_text = "" if (remaining_s := study.left_s) is None else f", about {age_text(remaining_s)} left"
+        lines["elapsed"] = age_text(elapsed_s) + (f" so far{remaining_text}" if study.unfinished else "")
     if (busy := study.busy) is not None:
         pools = _counted(len({period.owner for period in study.periods}), "pool")
         lines["ranks"] = (
             f"{100 * busy:.0f} % busy with these jobs, of {age_text(study.capacity_s)} of rank time in {pools}"
         )
+
     if study.seconds.total:
         lines["duration"] = _spread(study.seconds, age_text, "longest") + " (of the finished jobs)" * bool(
             study.unfinished
         )
+
     if study.memory.total:
-        shared = " (of processes that several jobs shared)" if study.is_memory_shared else ""
+        memory_note = " (of processes that several jobs shared)" if study.is_memory_shared else ""
         if study.memory.total < study.seconds.total:
-            shared += f" (measured for {study.memory.total:,} of {study.seconds.total:,} jobs)"
-        lines["memory"] = _spread(study.memory, lambda size: size_text(int(size)), "largest") + shared
+            memory_note += f" (measured for {study.memory.total:,} of {study.seconds.total:,} jobs)"
+        lines["memory"] = _spread(study.memory, lambda size: size_text(int(size)), "largest") + memory_note
+
     if (cores := cores_used(study)) is not None:
         lines["CPU"] = f"{cores:.2f} cores for each job, on average"
     return lines
 
 
-def _spread(values: Distribution, text: Any, most: str) -> str:
-    return f"median {text(values.percentile(50))}, 95 % up to {text(values.percentile(95))}, {most} {text(values.most)}"
+def _spread(values: Distribution, format_value: Any, max_label: str) -> str:
+    return (
+        f"median {format_value(values.percentile(50))}, 95 % up to {format_value(values.percentile(95))}, "
+        f"{max_label} {format_value(values.most)}"
+    )
 
 
-def _counted(count: int, one: str, several: str = "") -> str:
-    return f"1 {one}" if count == 1 else f"{count:,} {several or one + 's'}"
+def _counted(count: int, singular: str, plural: str = "") -> str:
+    return f"1 {singular}" if count == 1 else f"{count:,} {plural or singular + 's'}"
 
 
 # -- advice ------------------------------------------------------------------------------------------------------------
@@ -135,21 +142,24 @@ def _about_time(study: Summary) -> Iterator[str]:
     busy = study.busy
     paused_s = sum(until_ms - from_ms for from_ms, until_ms in study.pauses_ms) / 1000
     notable_s = max(NOTABLE_S, NOTABLE * (elapsed_s - paused_s))
+
     if paused_s >= notable_s:
         yield f"The elapsed time includes {age_text(paused_s)} between the end of the jobs and their retries."
     if (waited_s := (start_ms - study.submitted_ms) / 1000) >= notable_s:
         yield f"The first job started {age_text(waited_s)} after it was submitted."
     for pool in study.lost_pools[:REQUESTS_SHOWN]:
-        after = age_text(max(0.0, pool.ended_ms - start_ms) / 1000)
-        yield f"The pool {pool.name} on {pool.host} was lost about {after} after the first job had started."
+        when = age_text(max(0.0, pool.ended_ms - start_ms) / 1000)
+        yield f"The pool {pool.name} on {pool.host} was lost about {when} after the first job had started."
     if study.periods and (without_s := _without_pool_s(study)) >= notable_s:
         yield f"For {age_text(without_s)}, none of the pools that ran these jobs was running."
-    wasted_us, wasted = (sum(totals[status] for status in WASTED) for totals in (study.busy_us, study.attempts))
+
+    wasted_us, wasted_count = (sum(totals[status] for status in WASTED) for totals in (study.busy_us, study.attempts))
     wasted_us = wasted_us - study.saved_us
-    after = ", after their last save" if study.saved_us else ""
+    when = ", after their last save" if study.saved_us else ""
     if wasted_us >= max(1e6 * NOTABLE_S, NOTABLE * study.busy_us.total()):
-        attempts = _counted(wasted, "attempt")
-        yield f"{age_text(wasted_us / 1e6)} of rank time went into {attempts} that did not succeed{after}."
+        attempts = _counted(wasted_count, "attempt")
+        yield f"{age_text(wasted_us / 1e6)} of rank time went into {attempts} that did not succeed{when}."
+
     if busy is None or not study.seconds.total:
         return
     median_s = study.seconds.percentile(50)
@@ -170,11 +180,11 @@ def _about_time(study: Summary) -> Iterator[str]:
 
 def _without_pool_s(study: Summary) -> float:
     covered_ms = 0.0
-    (at_ms, end_ms) = study.window_ms
-    length_ms = end_ms - at_ms
+    (position_ms, end_ms) = study.window_ms
+    length_ms = end_ms - position_ms
     for start_ms, stop_ms in sorted([*map(study.overlap_ms, study.periods), *study.pauses_ms]):
-        covered_ms = covered_ms + max(0.0, stop_ms - max(at_ms, start_ms))
-        at_ms = max(at_ms, stop_ms)
+        covered_ms = covered_ms + max(0.0, stop_ms - max(position_ms, start_ms))
+        position_ms = max(position_ms, stop_ms)
     return (length_ms - covered_ms) / 1000
 
 
@@ -186,15 +196,16 @@ def _about_memory(study: Summary) -> Iterator[str]:
             f"{study.queue}/{worst.offset} asked for {size_text(worst.asked_bytes)} and used "
             f"{size_text(worst.memory_bytes or 0)}."
         )
+
     if study.unfinished:  # The largest job may be yet to come.
         return
     requests = sorted(study.memory_by_request.items(), key=lambda item: -item[1].total)[:REQUESTS_SHOWN]
-    for asked, used in requests:
-        enough = _rounded_up(MARGIN * used.most)
-        if enough <= 0.75 * asked or used.most > asked:
+    for requested_bytes, used in requests:
+        enough_bytes = _rounded_up(MARGIN * used.most)
+        if enough_bytes <= 0.75 * requested_bytes or used.most > requested_bytes:
             yield (
-                f"Jobs asked for {size_text(asked)} of memory, and 95 % used at most "
-                f"{size_text(int(used.percentile(95)))}. {_memory_option(enough)}"
+                f"Jobs asked for {size_text(requested_bytes)} of memory, and 95 % used at most "
+                f"{size_text(int(used.percentile(95)))}. {_memory_option(enough_bytes)}"
             )
     if not requests and study.memory.most >= 1 << 30:
         yield (
@@ -219,7 +230,11 @@ def _memory_option(size: int) -> str:
 
 
 def _about_cores(study: Summary) -> Iterator[str]:
-    for asked, took_us in study.cpu_took_us.most_common(REQUESTS_SHOWN):
-        used = study.cpu_us[asked] / max(1, took_us)
-        if took_us >= 1e6 * NOTABLE_S and asked and (used > 1.25 * asked or ceil(used - 0.05) <= asked / 2 >= 1):
-            yield f"Jobs asked for {_counted(asked, 'core')}, and used {used:.1f} on average."
+    for requested_cores, took_us in study.cpu_took_us.most_common(REQUESTS_SHOWN):
+        used_cores = study.cpu_us[requested_cores] / max(1, took_us)
+        if (
+            took_us >= 1e6 * NOTABLE_S
+            and requested_cores
+            and (used_cores > 1.25 * requested_cores or ceil(used_cores - 0.05) <= requested_cores / 2 >= 1)
+        ):
+            yield f"Jobs asked for {_counted(requested_cores, 'core')}, and used {used_cores:.1f} on average."

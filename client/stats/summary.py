@@ -42,8 +42,8 @@ class Distribution:
     def percentile(self, percent: float) -> float:
         """Return the smallest value that at least `percent` percent of the values do not exceed."""
         values = sorted(self.counts)
-        at = bisect_left([*accumulate(self.counts[value] for value in values)], self.total * percent / 100)
-        return self.most if at >= len(values) - 1 else values[at]
+        index = bisect_left([*accumulate(self.counts[value] for value in values)], self.total * percent / 100)
+        return self.most if index >= len(values) - 1 else values[index]
 
 
 class Worst(NamedTuple):
@@ -128,21 +128,22 @@ class Summary:
         self._pools: dict[str, _Pool] = {}
         self._running: list[tuple[float, float | None]] = []
 
-    def read(self, spans: Sequence[Span], also: Callable[[Part], None] | None = None) -> Steps[Summary]:
-        """Read and add the jobs and the history of their pools, and pass the jobs to `also`. Return this summary."""
+    def read(self, spans: Sequence[Span], on_part: Callable[[Part], None] | None = None) -> Steps[Summary]:
+        """Read and add the jobs and the history of their pools, and pass the jobs to `on_part`. Return this summary."""
 
-        def take(part: Part) -> None:
+        def add_part(part: Part) -> None:
             self.add(part)
-            if also is not None:
-                also(part)
+            if on_part is not None:
+                on_part(part)
 
-        self.now_ms = yield from read_jobs(self.queue, spans, take)
+        self.now_ms = yield from read_jobs(self.queue, spans, add_part)
         if self._pools:
             self.set_periods((yield from read_periods(int(self.began_us) // 1000 - SKEW_MS, self.queue)))
-        listed = {it.offset for it in (*self.slowest.jobs(), *self.largest.jobs())}
+
+        listed = {job.offset for job in (*self.slowest.jobs(), *self.largest.jobs())}
         listed |= {self.examples[kind][0] for kind, _ in self.errors.most_common(TOP)}
-        whole = distinct([*spans, *((retry, count) for _, count, retry in self.retries)])
-        self.calls, self.functions, self.is_from_executor = yield from read_calls(self.queue, whole, listed)
+        all_spans = distinct([*spans, *((retry, count) for _, count, retry in self.retries)])
+        self.calls, self.functions, self.is_from_executor = yield from read_calls(self.queue, all_spans, listed)
         return self
 
     def add(self, part: Part) -> None:
@@ -157,15 +158,16 @@ class Summary:
             self.progress += part.progress or 0.0
         elif part.status == JobStatus.DEAD:
             self._add_error(part)
-        for each in part.attempts:
-            self._add_attempt(each)
-            began_ms, end_ms = self._generations.get(part.generation, (inf, 0.0))
-            times = each.run.began_us / 1000, (each.run.began_us + each.run.took_us) / 1000
-            self._generations[part.generation] = min(began_ms, times[0]), max(end_ms, times[1])
+
+        for attempt in part.attempts:
+            self._add_attempt(attempt)
+            start_ms, end_ms = self._generations.get(part.generation, (inf, 0.0))
+            times = attempt.run.began_us / 1000, (attempt.run.began_us + attempt.run.took_us) / 1000
+            self._generations[part.generation] = min(start_ms, times[0]), max(end_ms, times[1])
             if not part.generation:
-                self.last_began_us = max(self.last_began_us, each.run.began_us)
-            if part.status != RETRIED and each.attempt == part.attempts[-1].attempt:
-                self._add_latest(part, each)
+                self.last_began_us = max(self.last_began_us, attempt.run.began_us)
+            if part.status != RETRIED and attempt.attempt == part.attempts[-1].attempt:
+                self._add_latest(part, attempt)
 
     def _add_error(self, part: Part) -> None:
         kind = kind_of_error(part.reason)
@@ -178,6 +180,7 @@ class Summary:
         self.attempts[attempt.status] += run.count
         self.began_us = min(self.began_us, run.began_us)
         self.last_us = max(self.last_us, end_us := run.began_us + run.took_us)
+
         if run.ranks:
             pool = self._pools.setdefault(attempt.owner, _Pool(run.began_us, end_us))
             pool.first_us, pool.last_us = min(pool.first_us, run.began_us), max(pool.last_us, end_us)
@@ -185,6 +188,7 @@ class Summary:
             self.busy_us[attempt.status] += run.charged_us * len(run.ranks)
             if attempt.saved_us and attempt.status in WASTED:
                 self.saved_us += int(min(1.0, attempt.saved_us / max(1, run.took_us)) * run.charged_us) * len(run.ranks)
+
         if run.cpu_us is not None and run.sharing == ALONE:
             self.cpu_us[run.cores] += run.cpu_us
             self.cpu_took_us[run.cores] += run.took_us
@@ -198,7 +202,8 @@ class Summary:
             self.slowest.add(run.each_us, attempt, JobStatus.RUNNING)
         if part.status not in (JobStatus.DONE, JobStatus.DEAD):
             return
-        saved_us = sum(it.saved_us for it in part.attempts if it.attempt != attempt.attempt)
+
+        saved_us = sum(earlier.saved_us for earlier in part.attempts if earlier.attempt != attempt.attempt)
         each_us = run.each_us + saved_us
         self.seconds.add(each_us / 1e6, run.count)
         if run.sharing != ESTIMATED or run.count == 1:  # Otherwise the duration covers a whole lease.
@@ -213,14 +218,15 @@ class Summary:
 
     def set_periods(self, history: Iterable[Period]) -> None:
         """Keep the periods of the pools that have run jobs. If a pool has no history, its runs stand in for it."""
-        unknown = dict(self._pools)
+        without_history = dict(self._pools)
         for period in history:
             if period.owner in self._pools:
                 # A pool may start its first job just before its first report arrives.
-                pool = unknown.pop(period.owner, None)
-                began_ms = period.began_ms if pool is None else min(period.began_ms, pool.first_us // 1000)
-                self.periods.append(period._replace(began_ms=began_ms))
-        for owner, pool in unknown.items():
+                pool = without_history.pop(period.owner, None)
+                start_ms = period.began_ms if pool is None else min(period.began_ms, pool.first_us // 1000)
+                self.periods.append(period._replace(began_ms=start_ms))
+
+        for owner, pool in without_history.items():
             times = pool.first_us // 1000, -(-pool.last_us // 1000)
             self.periods.append(Period(owner, owner, host_of(owner) or "", (), pool.ranks, *times, "stopped"))
 
@@ -255,8 +261,8 @@ class Summary:
         """The times between the end of all jobs and the start of their retries, in which nothing was left to run."""
         pauses = []
         end_ms = 0.0
-        for generation, (began_ms, last_ms) in sorted(self._generations.items()):
-            pauses += [(end_ms, began_ms)] if generation and 0 < end_ms < began_ms else []
+        for generation, (start_ms, last_ms) in sorted(self._generations.items()):
+            pauses += [(end_ms, start_ms)] if generation and 0 < end_ms < start_ms else []
             end_ms = max(end_ms, last_ms)
         return pauses
 
@@ -284,17 +290,20 @@ class Summary:
     @property
     def lost_pools(self) -> list[Period]:
         start_ms, end_ms = self.window_ms
-        return [each for each in self.periods if each.how == "lost" and start_ms - 5_000 <= each.ended_ms <= end_ms]
+        return [
+            period for period in self.periods if period.how == "lost" and start_ms - 5_000 <= period.ended_ms <= end_ms
+        ]
 
     @property
     def left_s(self) -> float | None:
         """The estimated seconds until the last job ends, or None if it has ended or that cannot be estimated."""
-        ranks = sum(each.ranks for each in self.periods if not each.how)
+        ranks = sum(period.ranks for period in self.periods if not period.how)
         finished = self.seconds.total
         is_held_back = any(self.counts[status] for status in (JobStatus.DELAYED, JobStatus.WAITING, JobStatus.FAILED))
         if not (self.unfinished and ranks and finished >= min(SURE_JOBS, SURE_PART * self.total)) or is_held_back:
             return None
         if not any(self.counts[status] for status in IN_HAND):  # The queue may be paused, or other jobs come first.
             return None
+
         by_rate_s = self.unfinished * self.capacity_s / max(1, finished) / ranks
         return time_left(by_rate_s, self._running, not self.counts[JobStatus.QUEUED])

@@ -17,12 +17,12 @@ def time_left(by_rate_s: float, running: Iterable[tuple[float, float | None]], i
     `by_rate_s` assumes that jobs keep finishing at the rate so far. `running` has the age in seconds and the progress
     of each running job, and `is_last` is true if no job is waiting to start.
     """
-    left_s = by_rate_s
+    remaining_s = by_rate_s
     oldest_s = None
     for age_s, progress in running:
         if progress is not None and progress >= SURE_PROGRESS:
-            left_s = max(left_s, age_s * (1 - progress) / progress)
+            remaining_s = max(remaining_s, age_s * (1 - progress) / progress)
         else:
             oldest_s = max(age_s, oldest_s or 0.0)
     # Nobody knows when a job without progress ends. That matters once it may be the job that ends last.
-    return None if oldest_s is not None and (is_last or oldest_s > left_s) else left_s
+    return None if oldest_s is not None and (is_last or oldest_s > remaining_s) else remaining_s

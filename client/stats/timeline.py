@@ -46,16 +46,17 @@ class Timeline:
         self._is_cut = False
 
     def add(self, part: Part) -> None:
-        failed = part.generation > 0
+        has_failed = part.generation > 0
         for _, owner, status, run, _ in part.attempts:
-            is_again = status == JobStatus.DONE and failed
-            failed |= status != JobStatus.DONE
-            if is_again:
+            is_retry = status == JobStatus.DONE and has_failed
+            has_failed |= status != JobStatus.DONE
+            if is_retry:
                 style = "retry"
             elif status in STYLES:
                 style = status
             else:
                 style = "cancelled"
+
             for rank in run.ranks or (NO_RANK,):
                 if (owner, rank) not in self._rows and len(self._rows) == ROWS_MAX:
                     self._is_cut = True
@@ -67,6 +68,7 @@ class Timeline:
                 times = run.began_us, run.began_us + run.took_us, busy_us
                 jobs = run.first, run.first + run.count - 1, run.count
                 self._put(_Bar((owner, rank), style, *times, *jobs, run.memory_bytes or 0))
+
         while len(self._long) + len(self._slots) > BARS_MAX:
             self._coarsen()
 
@@ -77,22 +79,22 @@ class Timeline:
             self._merge(bar)
 
     def _merge(self, bar: _Bar) -> None:
-        known = self._slots.setdefault((bar.row, bar.style, bar.began_us // self._slot_us), bar)
-        if known is not bar:
-            known.began_us, known.end_us = min(known.began_us, bar.began_us), max(known.end_us, bar.end_us)
-            known.first, known.last = min(known.first, bar.first), max(known.last, bar.last)
-            known.busy_us, known.count = known.busy_us + bar.busy_us, known.count + bar.count
-            known.memory_bytes = max(known.memory_bytes, bar.memory_bytes)
+        slot_bar = self._slots.setdefault((bar.row, bar.style, bar.began_us // self._slot_us), bar)
+        if slot_bar is not bar:
+            slot_bar.began_us, slot_bar.end_us = min(slot_bar.began_us, bar.began_us), max(slot_bar.end_us, bar.end_us)
+            slot_bar.first, slot_bar.last = min(slot_bar.first, bar.first), max(slot_bar.last, bar.last)
+            slot_bar.busy_us, slot_bar.count = slot_bar.busy_us + bar.busy_us, slot_bar.count + bar.count
+            slot_bar.memory_bytes = max(slot_bar.memory_bytes, bar.memory_bytes)
 
     def _coarsen(self) -> None:
-        long = self._long
+        long_bars = self._long
         merged = self._slots.values()
         self._long = []
         self._slots = {}
         self._slot_us = 2 * self._slot_us or 1_000
         for bar in merged:
             self._merge(bar)
-        for bar in long:
+        for bar in long_bars:
             self._put(bar)
 
     def data(self, study: Summary) -> dict[str, Any] | None:
@@ -104,42 +106,55 @@ class Timeline:
         bars = [*self._long, *self._slots.values()]
         if not bars:
             return None
+
         start_ms = int(study.window_ms[0])
         end_ms = study.window_ms[1]
         rows = dict(self._rows)
         lost_ms = {}
-        began = {owner: end_ms for owner, _ in rows}
+        pool_start_ms = {owner: end_ms for owner, _ in rows}
         for bar in bars:
-            began[bar.row[0]] = min(began[bar.row[0]], bar.began_us / 1000)
+            pool_start_ms[bar.row[0]] = min(pool_start_ms[bar.row[0]], bar.began_us / 1000)
         for period in study.periods:
             # Ranks that never got a job have rows too, since they were idle.
             for rank in range(min(period.ranks, ROWS_MAX)):
-                if period.owner in began and len(rows) < ROWS_MAX:
+                if period.owner in pool_start_ms and len(rows) < ROWS_MAX:
                     rows.setdefault((period.owner, rank), "")
             lost_ms[period.owner] = period.ended_ms if period.how == "lost" else None
-        owners = sorted(began, key=began.__getitem__)
+
+        owners = sorted(pool_start_ms, key=pool_start_ms.__getitem__)
         pool_numbers = {owner: number for number, owner in enumerate(owners)}
-        numbers = {
+        row_numbers = {
             row: number for number, row in enumerate(sorted(rows, key=lambda row: (pool_numbers[row[0]], row[1])))
         }
+
         flat: list[float] = []
-        for bar in sorted(bars, key=lambda bar: (numbers[bar.row], bar.began_us)):
+        for bar in sorted(bars, key=lambda bar: (row_numbers[bar.row], bar.began_us)):
             from_ms = bar.began_us / 1000
             length_ms = (bar.end_us - bar.began_us) / 1000
             if bar.style == "lost" and (until_ms := lost_ms.get(bar.row[0])) and until_ms > from_ms:
                 length_ms = min(length_ms, until_ms - from_ms)  # The broker noticed the loss only later.
             percent = min(100, round(100 * bar.busy_us / max(1, bar.end_us - bar.began_us))) if bar.count > 1 else 100
-            flat += numbers[bar.row], STYLES.index(bar.style), _short(from_ms - start_ms), _short(length_ms), percent
+            flat += (
+                row_numbers[bar.row],
+                STYLES.index(bar.style),
+                _short(from_ms - start_ms),
+                _short(length_ms),
+                percent,
+            )
             flat += bar.first, bar.last, bar.count, bar.memory_bytes >> 10
+
         periods = [
-            [pool_numbers[it.owner], it.ranks, it.began_ms - start_ms, (it.ended_ms or end_ms) - start_ms, it.how]
-            for it in study.periods
-            if it.owner in pool_numbers
+            [
+                pool_numbers[period.owner], period.ranks, period.began_ms - start_ms,
+                (period.ended_ms or end_ms) - start_ms, period.how,
+            ]
+            for period in study.periods
+            if period.owner in pool_numbers
         ]  # fmt: skip
         return {
             "queue": study.queue, "start_ms": start_ms, "length_ms": max(1.0, _short(end_ms - start_ms)),
             "pools": [" on ".join(filter(None, pool_of(owner))) or "a consumer" for owner in owners],
-            "rows": [[pool_numbers[owner], rank, rows[owner, rank]] for owner, rank in numbers],
+            "rows": [[pool_numbers[owner], rank, rows[owner, rank]] for owner, rank in row_numbers],
             "periods": periods, "styles": STYLES, "bars": flat, "is_cut": self._is_cut,
             "calls": {bar.first: study.calls[bar.first] for bar in bars if bar.first in study.calls},
         }  # fmt: skip

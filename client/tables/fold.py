@@ -88,11 +88,11 @@ class BaseFoldTransaction:
         The message fails if the sum would be below `low` or above `high`.
         """
         change = _Change(amount=amount, low=low, high=high)
-        before = self._changes.get((table, key))
-        if before is not None:
-            if not change.is_plain_sum or not before.is_plain_sum:
+        previous = self._changes.get((table, key))
+        if previous is not None:
+            if not change.is_plain_sum or not previous.is_plain_sum:
                 raise _EndBatch
-            change = change._replace(amount=amount + (before.amount or 0))
+            change = change._replace(amount=amount + (previous.amount or 0))
         self._change(table, key, change)
 
     def delete(self, table: str, key: str) -> None:
@@ -111,16 +111,17 @@ class BaseFoldTransaction:
         if row_id not in self._read:
             (row,) = yield from get_rows(self._connection, table, [key])
             self._read[row_id] = None if row is None else (row, values.pack(row.value))
-        read = self._read[row_id]
+
+        cached = self._read[row_id]
         if change is not None:
-            old = Row(key, None, 0, 0, None) if read is None else read[0]
+            old = Row(key, None, 0, 0, None) if cached is None else cached[0]
             return None if change.data is None else old._replace(value=values.unpack(change.data))
-        return None if read is None else read[0]._replace(value=values.unpack(read[1]))
+        return None if cached is None else cached[0]._replace(value=values.unpack(cached[1]))
 
     def _change(self, table: str, key: str, change: _Change) -> None:
         row_id = checked_table(table), checked_key(key)
-        before = self._changes.get(row_id)
-        if before is not None and before.amount is not None and not before.is_plain_sum:
+        previous = self._changes.get(row_id)
+        if previous is not None and previous.amount is not None and not previous.is_plain_sum:
             raise _EndBatch  # an earlier `add` to this row has bounds, which the broker must check first
         self._changes[row_id] = change
 
@@ -133,8 +134,8 @@ class BaseFoldTransaction:
 
     def _fill(self, transaction: BaseTransaction, messages: list[Any]) -> None:
         """Copy all pending changes into a real transaction, together with acks for these messages."""
-        for (table, key), read in self._read.items():
-            transaction.expect(table, key, 0 if read is None else read[0].version)
+        for (table, key), cached in self._read.items():
+            transaction.expect(table, key, 0 if cached is None else cached[0].version)
         for (table, key), change in self._changes.items():
             if change.amount is not None:
                 transaction.add(table, key, change.amount, low=change.low, high=change.high)
@@ -236,21 +237,21 @@ class Folding:
         if self._trim_s is not None and time.monotonic() >= self._trim_s:
             yield from self.trim()
 
-    def _refused(self, error: PenstockError, may_pass: bool) -> Steps[None]:
+    def _refused(self, error: PenstockError, is_conflict: bool) -> Steps[None]:
         """Handle a refused transaction: retry with half as many messages, or nack the message if it was the only one.
 
-        `may_pass` is true after a conflict, where repeating the same transaction may succeed.
+        `is_conflict` is true after a conflict, where repeating the same transaction may succeed.
         """
-        done = self._done
-        self._limit = max(1, len(done) // 2)
-        self._conflicts += may_pass
-        if len(done) > 1 or (may_pass and self._conflicts < ATTEMPTS_MAX):
-            self._todo.extendleft(reversed([message for message in done if not message.lost]))
+        messages = self._done
+        self._limit = max(1, len(messages) // 2)
+        self._conflicts += is_conflict
+        if len(messages) > 1 or (is_conflict and self._conflicts < ATTEMPTS_MAX):
+            self._todo.extendleft(reversed([message for message in messages if not message.lost]))
         # after LeaseLost, a nack is pointless: the message is redelivered or gone
         elif not isinstance(error, LeaseLost):
             self._conflicts = 0
-            self._fail(done[0], error)
-        if may_pass:
+            self._fail(messages[0], error)
+        if is_conflict:
             yield Wait(lambda: False, random() * PAUSE_S * 2 ** min(self._conflicts, 5))
 
     def _fail(self, message: Any, error: BaseException) -> None:

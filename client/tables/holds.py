@@ -25,11 +25,11 @@ H = TypeVar("H", bound="BaseHold")
 class BaseHold:
     """The base class of `Hold` and `AsyncHold`. It renews the lease after each third of its duration."""
 
-    def __init__(self, connection: BaseConnection, lease: int, lease_ms: int, asked_ms: int) -> None:
+    def __init__(self, connection: BaseConnection, lease: int, lease_ms: int, sent_ms: int) -> None:
         self.lease = lease
         self._connection: Any = connection
         self._lease_ms = lease_ms
-        self._until_ms = asked_ms + lease_ms  # the earliest time at which the broker can end the lease
+        self._until_ms = sent_ms + lease_ms  # the earliest time at which the broker can end the lease
         self._is_over = False
         self._renewal = Background(connection, self._renew())
 
@@ -44,14 +44,14 @@ class BaseHold:
     def _renew(self) -> Steps[None]:
         while not self._is_over:
             yield Wait(lambda: False, self._lease_ms / 3000)
-            asked_ms = self._connection.now_ms()
+            sent_ms = self._connection.now_ms()
             try:
-                answer = yield Request("extend", {"leases": [self.lease], "lease_ms": self._lease_ms})
+                reply = yield Request("extend", {"leases": [self.lease], "lease_ms": self._lease_ms})
             except PenstockError as error:
                 self._is_over = not error.retryable
             else:
-                self._is_over = bool(answer.body["lost"])
-                self._until_ms = asked_ms + self._lease_ms
+                self._is_over = bool(reply.body["lost"])
+                self._until_ms = sent_ms + self._lease_ms
                 yield from self._look()
 
     def _look(self) -> Steps[None]:
@@ -81,13 +81,13 @@ class BaseHold:
 def open_hold(connection: BaseConnection, lease: Duration, cls: type[H]) -> Steps[H]:
     """Acquire a lease without messages, and return it as an instance of `cls`."""
     lease_ms = LEASE.pack(lease, "lease")
-    asked_ms = connection.now_ms()
-    answer: Request = yield Request("hold", {"lease_ms": lease_ms}, orphaned=_given_back)
-    return cls(connection, answer.body["lease"], lease_ms, asked_ms)
+    sent_ms = connection.now_ms()
+    reply: Request = yield Request("hold", {"lease_ms": lease_ms}, orphaned=_given_back)
+    return cls(connection, reply.body["lease"], lease_ms, sent_ms)
 
 
-def _given_back(answer: Request) -> list[Request]:
-    return [Request("release", {"lease": answer.body["lease"]})]
+def _given_back(request: Request) -> list[Request]:
+    return [Request("release", {"lease": request.body["lease"]})]
 
 
 class Hold(SyncMethods, BaseHold, Closing):

@@ -33,11 +33,11 @@ L = TypeVar("L", bound="BaseLock")
 class BaseLock(BaseHold):
     """The base class of `Lock` and `AsyncLock`."""
 
-    def __init__(self, connection: BaseConnection, lease: int, lease_ms: int, asked_ms: int) -> None:
+    def __init__(self, connection: BaseConnection, lease: int, lease_ms: int, sent_ms: int) -> None:
         self.table = self.row = ""
         self.token = 0
         self._row_is_gone = False
-        super().__init__(connection, lease, lease_ms, asked_ms)
+        super().__init__(connection, lease, lease_ms, sent_ms)
 
     @property
     def lost(self) -> bool:
@@ -65,6 +65,7 @@ def acquire(
     deadline = Deadline(timeout)
     PERMITS.pack(permits, "permits")
     KEY.pack(f"{key}/{OFFSET_MAX}" if key else key, "key")
+
     while True:
         lock = yield from open_hold(connection, lease, cls)
         try:
@@ -87,11 +88,12 @@ def _wait(lock: BaseLock, key: str, permits: int, deadline: Deadline) -> Steps[b
     """Wait until this client's row is among the lock's oldest `permits` rows. Return False if the row is gone."""
     prefix = f"{key}/"
     while True:
-        rows, at = yield from _rows(lock, prefix)
+        rows, log_index = yield from _rows(lock, prefix)
         # Skip the rows of other locks whose names start with "KEY/", since they have the same prefix.
         candidates = [row for row in rows if row.key.removeprefix(prefix).isdecimal()]
         if not any(row.version == lock.token for row in candidates):
             return False
+
         earlier = sorted((row for row in candidates if row.version < lock.token), key=lambda row: row.version)
         if len(earlier) < permits:
             return True
@@ -99,19 +101,24 @@ def _wait(lock: BaseLock, key: str, permits: int, deadline: Deadline) -> Steps[b
             raise make_overdue(
                 f"the lock {key!r} was not free within {deadline.timeout_s:g} s", f"{earlier[0].value} has it"
             )
-        where = {"key": earlier[-1].key} if permits == 1 else {"prefix": prefix}
+
+        filter_args = {"key": earlier[-1].key} if permits == 1 else {"prefix": prefix}
         wait_ms = deadline.wait_ms(PARK_MS)
-        yield Request("rows_changes", {"table": lock.table, "after": at, "wait_ms": wait_ms, **where}, wait_ms=wait_ms)
+        yield Request(
+            "rows_changes",
+            {"table": lock.table, "after": log_index, "wait_ms": wait_ms, **filter_args},
+            wait_ms=wait_ms,
+        )
 
 
 def _rows(lock: BaseLock, prefix: str) -> Steps[tuple[list[Row], int]]:
     """Return all rows with this prefix, and the log index at which the first page was read."""
     scan = Scan(lock._connection, lock.table, prefix, "", False, None)
     rows = yield from scan.more()
-    at = scan.at
+    log_index = scan.at
     while not scan.over:
         rows += yield from scan.more()
-    return rows, at
+    return rows, log_index
 
 
 class Lock(SyncMethods, BaseLock, Closing):

@@ -51,6 +51,7 @@ class BaseMirror(Mapping[str, Any]):
                 else:
                     yield Wait(lambda: False, PAUSE_S)
                 changes = []
+
             for change in changes:
                 if change.packed is not None:
                     self._rows[change.key] = change.packed

@@ -63,12 +63,12 @@ class Leased(Protocol):
     def lease(self) -> int: ...
 
 
-def lease_of(given: Leased | None) -> int | None:
+def lease_of(leased: Leased | None) -> int | None:
     """Return the lease id of a hold, lock or message, or None for None. Raises InvalidArgument."""
-    if given is None:
+    if leased is None:
         return None
-    if type(number := getattr(given, "lease", None)) is not int:
-        raise InvalidArgument(f"lease is {shown(given)}", "give a hold, a lock or a received message")
+    if type(number := getattr(leased, "lease", None)) is not int:
+        raise InvalidArgument(f"lease is {shown(leased)}", "give a hold, a lock or a received message")
     return number
 
 
@@ -83,20 +83,20 @@ class Locked(Protocol):
 
 def checked_table(name: Any) -> str:
     """Return `name` if it is a valid table name, and raise InvalidArgument otherwise."""
-    found: str = NAME.pack(name, "table")
-    return found
+    valid_name: str = NAME.pack(name, "table")
+    return valid_name
 
 
 def checked_key(key: Any) -> str:
     """Return `key` if it is a valid row key, and raise InvalidArgument otherwise."""
-    found: str = KEY.pack(key, "key")
-    return found
+    valid_key: str = KEY.pack(key, "key")
+    return valid_key
 
 
-def checked_prefix(prefix: Any, what: str = "prefix") -> str:
+def checked_prefix(prefix: Any, name: str = "prefix") -> str:
     """Return `prefix` if it is a valid key prefix, which may be empty. Raise InvalidArgument otherwise."""
-    found: str = PREFIX.kind.pack(prefix, what)
-    return found
+    valid_prefix: str = PREFIX.kind.pack(prefix, name)
+    return valid_prefix
 
 
 def read_rows(connection: BaseConnection, request: Request) -> Steps[Request]:
@@ -106,17 +106,18 @@ def read_rows(connection: BaseConnection, request: Request) -> Steps[Request]:
     """
     deadline = Deadline(BEHIND_MAX_S)
     while True:
-        answer: Request = yield request
-        applied = answer.body.get("applied", connection.seen)  # only replies to local reads have "applied"
+        reply: Request = yield request
+        applied = reply.body.get("applied", connection.seen)  # only replies to local reads have "applied"
         if applied >= connection.seen:
-            connection.saw(answer.body.get("at") or answer.body["next"])
-            return answer
+            connection.saw(reply.body.get("at") or reply.body["next"])
+            return reply
         if deadline.over:
             raise Timeout(
                 f"this node has applied the log up to entry {applied}, and this client has seen entry "
                 f"{connection.seen}",
                 'try again, or read from the primary: consistency="primary"',
             )
+
         yield Wait(lambda: False, BEHIND_PAUSE_S)
         request = Request(request.op, request.args)
 
@@ -135,9 +136,10 @@ def get_rows(connection: BaseConnection, table: str, keys: Iterable[str]) -> Ste
         raise InvalidArgument(f"{len(names)} keys are more than {ROWS_MAX}", "ask for fewer at once, or use scan")
     if not names:
         return []
-    answer = yield from read_rows(connection, Request("rows_get", {"rows": [[table, key] for key in names]}))
-    items = [None if row is None else (key, *row) for key, row in zip(names, answer.body["rows"], strict=True)]
-    return [None if row is None else row.unpacked() for row in rows_of(items, answer.data)]
+
+    reply = yield from read_rows(connection, Request("rows_get", {"rows": [[table, key] for key in names]}))
+    items = [None if row is None else (key, *row) for key, row in zip(names, reply.body["rows"], strict=True)]
+    return [None if row is None else row.unpacked() for row in rows_of(items, reply.data)]
 
 
 class Scan:
@@ -163,12 +165,12 @@ class Scan:
 
     def more_packed(self) -> Steps[list[PackedRow]]:
         limit = ROWS_MAX if self._left is None else min(ROWS_MAX, self._left)
-        answer = yield from read_rows(self._connection, Request("rows_scan", {**self._args, "limit": limit}))
-        self.at = answer.body["at"]
-        rows = [row for row in rows_of(answer.body["items"], answer.data) if row is not None]
+        reply = yield from read_rows(self._connection, Request("rows_scan", {**self._args, "limit": limit}))
+        self.at = reply.body["at"]
+        rows = [row for row in rows_of(reply.body["items"], reply.data) if row is not None]
         if rows:
             self._args["after"] = rows[-1].key
         if self._left is not None:
             self._left -= len(rows)
-        self.over = not answer.body["more"] or self._left == 0
+        self.over = not reply.body["more"] or self._left == 0
         return rows

@@ -147,6 +147,7 @@ class BaseTransaction:
         is_raw = isinstance(body, (bytes, bytearray, memoryview))
         spec = spec if is_raw else with_context(spec)
         packed, header, properties = spec.pack(bytes(body) if is_raw else packed, not is_raw)
+
         self._check_open()
         self._incarnations |= dict.fromkeys(properties.pop(INCARNATIONS, ()))
         name = checked_table(spec.queue)
@@ -159,6 +160,7 @@ class BaseTransaction:
                 )
             last = Batch(name, properties, [], [])
             self._batches.append(last)
+
         last.bodies.append(packed)
         last.headers.append(header)
         if "create" in spec.options:
@@ -169,12 +171,12 @@ class BaseTransaction:
 
         The message must come from a consumer of the same client. Raises `LeaseLost` if it is already settled or lost.
         """
-        lease, place = self._settled.add(message)
+        lease, offset_range = self._settled.add(message)
         acks = self._lists["ack"]
         if acks and acks[-1][0] == lease:
-            acks[-1][1].append(place)
+            acks[-1][1].append(offset_range)
         else:
-            self._add("ack", [lease, [place]])
+            self._add("ack", [lease, [offset_range]])
 
     def complete(self, message: Any, result: Any = None) -> None:
         """Ack a received job and store its result when the transaction commits.
@@ -182,22 +184,22 @@ class BaseTransaction:
         The message must come from a consumer of the same client. Raises `LeaseLost` if it is already settled or lost.
         """
         packed = values.pack(result)
-        lease, place = self._settled.add(message)
-        self._add("complete", [lease, [place]])
+        lease, offset_range = self._settled.add(message)
+        self._add("complete", [lease, [offset_range]])
         self._results.append(packed)
 
     # -- steps -----------------------------------------------------------------------------------------------------
 
     def _get(self, table: str, key: str) -> Steps[Row | None]:
-        place = checked_table(table), checked_key(key)
+        row_id = checked_table(table), checked_key(key)
         self._check_open()
-        if place in self._changed:
+        if row_id in self._changed:
             raise InvalidArgument(f"the row {key!r} of {table} was changed before", "read rows before you change them")
-        if place not in self._read:
+        if row_id not in self._read:
             (row,) = yield from get_rows(self._connection, table, [key])
-            self._add("expect", [*place, 0 if row is None else row.version])
-            self._read[place] = row
-        return self._read[place]
+            self._add("expect", [*row_id, 0 if row is None else row.version])
+            self._read[row_id] = row
+        return self._read[row_id]
 
     def _commit(self) -> Steps[None]:
         if not self._batches:
@@ -209,6 +211,7 @@ class BaseTransaction:
     def _carry_out(self, pack: Pack) -> Steps[None]:
         self._check_open()
         self._is_over = True
+
         args: dict[str, Any] = {name: items for name, items in self._lists.items() if items}
         if "ack" in args:
             args["ack"] = [[lease, joined(ranges)] for lease, ranges in args["ack"]]
@@ -220,17 +223,20 @@ class BaseTransaction:
             return
         if self._once is not None:
             args["once"] = self._once
+
         bodies = self._values + self._results
         headers: list[Header] = [None] * len(bodies)
         for batch in self._batches:
             bodies += batch.bodies
             headers += batch.headers
         payload = pack(bodies, headers if any(headers) else None)
+
         for name, spec in self._creating.items():
             with suppress(PermissionDenied):  # A user who may only push cannot describe the queue.
                 yield from with_queue(self._connection, spec, partial(describe, name))
         yield from self._settled.wait_for_sends()
         self._settled.settle()
+
         try:
             body = (yield Request("transact", args, payload)).body
         except PenstockError as error:
@@ -239,6 +245,7 @@ class BaseTransaction:
         except BaseException:  # the caller was interrupted, so nobody will see the reply
             self._settled.finish()
             raise
+
         self._settled.finish()
         self._connection.saw(body["version"])
         self.version, self.sums, self.repeated = body["version"], list(body["sums"]), bool(body.get("repeated"))
@@ -264,23 +271,23 @@ class BaseTransaction:
 
     def _breaks_bound(self, error: Conflict) -> bool:
         """Return whether the conflict comes from an `add` whose sum is out of bounds, which a retry would not fix."""
-        place = error.table, error.key
-        if place in self._read:
-            row = self._read[place]
+        row_id = error.table, error.key
+        if row_id in self._read:
+            row = self._read[row_id]
             if error.version != (0 if row is None else row.version):
                 return False
-        return any((table, key) == place for table, key, *_ in self._lists["add"])
+        return any((table, key) == row_id for table, key, *_ in self._lists["add"])
 
     # -- arguments -------------------------------------------------------------------------------------------------
 
     def _change(self, table: str, key: str) -> tuple[str, str]:
         """Record that a row is changed, and return its (table, key). Raises InvalidArgument for a second change."""
-        place = checked_table(table), checked_key(key)
-        if place in self._changed:
+        row_id = checked_table(table), checked_key(key)
+        if row_id in self._changed:
             raise InvalidArgument(f"the row {key!r} of {table} is changed twice", "a transaction changes a row once")
         self._check_open()
-        self._changed.add(place)
-        return place
+        self._changed.add(row_id)
+        return row_id
 
     def _add(self, name: str, item: list[Any]) -> None:
         self._check_open()

@@ -87,6 +87,7 @@ class RowStream(Stream[RowChange]):
             changes = [] if self._rewind() else self._scanned(rows, scan.at)
         else:
             changes = yield from self._changes(0 if scan is not None else wait_ms)
+
         if scan is not None and scan is self._scan and scan.over and self.position >= scan.at:
             changes += self._finish_scan()
         if not changes and self._scan is None and self._connection.session.read_only:
@@ -94,23 +95,24 @@ class RowStream(Stream[RowChange]):
         return changes
 
     def _rewind(self) -> bool:
-        """If a restore has taken back what was reported, scan the table again, and return True."""
+        """If a restore has undone changes that were reported, scan the table again, and return True."""
         terms = self._connection.session.terms
-        if (before := self._terms) == terms.count:
+        if (previous_count := self._terms) == terms.count:
             return False
-        self._terms, seen = terms.count, max([self.position, *self._reported.values()])
-        if (kept := terms.rewind(before, seen)) == seen:
+        self._terms, last_seen = terms.count, max([self.position, *self._reported.values()])
+        if (last_valid := terms.rewind(previous_count, last_seen)) == last_seen:
             return False
+
         # Later versions are used again, with other values.
-        self._reported = {key: version if version <= kept else -1 for key, version in self._reported.items()}
+        self._reported = {key: version if version <= last_valid else -1 for key, version in self._reported.items()}
         self._scan = self._new_scan()
         self._missing = {*self._reported}
         self.position = 0
         self._is_page_next = self.is_behind = True
         return True
 
-    def _scanned(self, rows: list[PackedRow], at: int) -> list[RowChange]:
-        self.position = self.position or at
+    def _scanned(self, rows: list[PackedRow], log_index: int) -> list[RowChange]:
+        self.position = self.position or log_index
         self._is_page_next = False
         key = self._where.get("key")
         return [change for row in rows if key in (None, row.key) for change in self._written(row)]
@@ -120,21 +122,23 @@ class RowStream(Stream[RowChange]):
         request = Request("rows_changes", args, wait_ms=wait_ms)
         if not self.park(request):
             return []
-        answer = yield from read_rows(self._connection, request)
+        reply = yield from read_rows(self._connection, request)
         if self._rewind():
             return []
-        self.position = answer.body["next"]
-        self.is_behind = answer.body["more"] or self._scan is not None
+
+        self.position = reply.body["next"]
+        self.is_behind = reply.body["more"] or self._scan is not None
         self._is_page_next = self._scan is not None and not self._scan.over
-        if answer.body["reset"]:
+        if reply.body["reset"]:
             self._scan = self._new_scan()
             self._is_page_next = True
             self._missing = {*self._reported}
             return []
-        found = answer.body["changes"]
-        rows = rows_of([None if row is None else (key, *row) for key, _, row in found], answer.data)
+
+        items = reply.body["changes"]
+        rows = rows_of([None if row is None else (key, *row) for key, _, row in items], reply.data)
         changes: list[RowChange] = []
-        for (key, entry, _), row in zip(found, rows, strict=True):
+        for (key, entry, _), row in zip(items, rows, strict=True):
             changes += self._deleted(key, entry) if row is None else self._written(row)
         return changes
 

@@ -11,21 +11,21 @@ from ...common.errors import InvalidArgument, shown
 T = TypeVar("T")
 
 
-def several(given: Iterable[T], what: str, right: str) -> list[T]:
-    """Return `given` as a list. Raise InvalidArgument if it is a string, bytes, a mapping, or not iterable.
+def several(items: Iterable[T], name: str, expected: str) -> list[T]:
+    """Return `items` as a list. Raise InvalidArgument if it is a string, bytes, a mapping, or not iterable.
 
-    For the error message, `what` is the name of the argument, and `right` describes the expected items.
+    For the error message, `name` is the name of the argument, and `expected` describes the expected items.
     """
-    return given if type(given) is list else list(iterable(given, what, right))
+    return items if type(items) is list else list(iterable(items, name, expected))
 
 
-def iterable(given: Iterable[T], what: str, right: str) -> Iterable[T]:
-    """Check `given` as `several` does, and return it unread."""
-    if is_frame(given):
-        raise InvalidArgument(f"{what} is a data frame, which would yield its columns", f"give a list of {right}")
-    if isinstance(given, (str, bytes, bytearray, memoryview, Mapping)) or not isinstance(given, Iterable):
-        raise InvalidArgument(f"{what} is {shown(given)}, which is not a list", f"give a list of {right}")
-    return given
+def iterable(items: Iterable[T], name: str, expected: str) -> Iterable[T]:
+    """Check `items` as `several` does, and return it unread."""
+    if is_frame(items):
+        raise InvalidArgument(f"{name} is a data frame, which would yield its columns", f"give a list of {expected}")
+    if isinstance(items, (str, bytes, bytearray, memoryview, Mapping)) or not isinstance(items, Iterable):
+        raise InvalidArgument(f"{name} is {shown(items)}, which is not a list", f"give a list of {expected}")
+    return items
 
 
 def is_frame(value: Any) -> bool:
@@ -43,22 +43,22 @@ def as_bytes(body: Any) -> bytes:
     )
 
 
-def read_bodies(bodies: Iterable[Any], what: str) -> list[bytes]:
+def read_bodies(bodies: Iterable[Any], name: str) -> list[bytes]:
     """Return message bodies as a list of `bytes`, which may be the caller's own list. Raises InvalidArgument."""
     if type(bodies) is not list:  # A generator may refill one buffer, so each is copied before the next is read.
-        return [body if type(body) is bytes else as_bytes(body) for body in iterable(bodies, what, "bytes")]
+        return [body if type(body) is bytes else as_bytes(body) for body in iterable(bodies, name, "bytes")]
     return bodies if set(map(type, bodies)) == {bytes} else [*map(as_bytes, bodies)]
 
 
-def how_many(number: Any, what: str) -> int:
-    """Return `number` if it is a non-negative integer. Otherwise raise InvalidArgument for the argument `what`."""
+def how_many(number: Any, name: str) -> int:
+    """Return `number` if it is a non-negative integer. Otherwise raise InvalidArgument for the argument `name`."""
     if type(number) is not int or number < 0:
-        raise InvalidArgument(f"{what} is {shown(number)}", "give a non-negative integer")
+        raise InvalidArgument(f"{name} is {shown(number)}", "give a non-negative integer")
     return number
 
 
-def refuse_coroutine(value: object, what: str, hint: str) -> None:
+def refuse_coroutine(value: object, subject: str, hint: str) -> None:
     """Raise InvalidArgument if a function of the user has returned a coroutine that nobody will await."""
     if isinstance(value, CoroutineType):
         value.close()
-        raise InvalidArgument(f"{what} has returned a coroutine, which has not run", hint)
+        raise InvalidArgument(f"{subject} has returned a coroutine, which has not run", hint)

@@ -123,7 +123,7 @@ class ClusterInfo:
     @property
     def primary_endpoint(self) -> str | None:
         """The primary's endpoint for clients, or `None` if it is unknown."""
-        return next((each.endpoint for each in self.members if each.node == self.primary), None)
+        return next((member.endpoint for member in self.members if member.node == self.primary), None)
 
     def answers(self, member: MemberInfo) -> bool:
         """Return whether `member` is alive, as far as the reporting node knows."""

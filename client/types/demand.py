@@ -42,6 +42,8 @@ class KindDemand(NamedTuple):
     @classmethod
     def from_body(cls, body: Mapping[str, Any]) -> KindDemand:
         """Build an instance from one item of the list "kinds" in the broker's reply. For internal use."""
-        same = {name: body[name] for name in cls._fields if name in body}
+        copied_fields = {name: body[name] for name in cls._fields if name in body}
         mean_ms = body["mean_ms"]
-        return cls(**same, time_s=body["time_ms"] / 1000, seconds_each=None if mean_ms is None else mean_ms / 1000)
+        return cls(
+            **copied_fields, time_s=body["time_ms"] / 1000, seconds_each=None if mean_ms is None else mean_ms / 1000
+        )

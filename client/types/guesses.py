@@ -39,10 +39,10 @@ def refuse_option(name: str, call: str, accepted: Collection[str]) -> NoReturn:
     raise InvalidArgument(f"there is no option {name!r}", explain_option(name, call, accepted))
 
 
-def check_names(options: Iterable[str], known: Container[str], function: Callable[..., Any]) -> None:
-    """Raise InvalidArgument if one of the `**options` of `function` is not `known`."""
+def check_names(options: Iterable[str], accepted: Container[str], function: Callable[..., Any]) -> None:
+    """Raise InvalidArgument if one of the `**options` of `function` is not `accepted`."""
     for name in options:
-        if name not in known:
+        if name not in accepted:
             refuse_option(name, function.__qualname__, list_options(function))
 
 

@@ -26,8 +26,8 @@ _TRACE = re.compile(r"00-(?!0{32})([0-9a-f]{32})-(?!0{16})[0-9a-f]{16}-[0-9a-f]{
 def trace_id(headers: Mapping[str, Any] | None) -> str | None:
     """Return the trace id in a message's headers, or None if it is missing or malformed."""
     value = headers.get(TRACE) if headers else None
-    found = _TRACE.fullmatch(value) if type(value) is str else None
-    return None if found is None else found[1]
+    match = _TRACE.fullmatch(value) if type(value) is str else None
+    return None if match is None else match[1]
 
 
 def one_header(headers: Mapping[str, Any] | None, key: str | None) -> Header:
@@ -40,18 +40,20 @@ def one_header(headers: Mapping[str, Any] | None, key: str | None) -> Header:
 
 def many_headers(headers: Sequence[Mapping[str, Any] | None] | None, count: int, key: str | None) -> Headers:
     """Return the headers for `count` messages, or None if no message has any. Raises InvalidArgument."""
-    unread: Iterable[Mapping[str, Any] | None] = [None] * count if headers is None else headers
-    if type(unread) is not list:  # A generator may refill one dictionary, so each is copied before the next is read.
-        unread = iterable(unread, "headers", "dictionaries, or None")
-    checked = [None if header is None and key is None else one_header(header, key) for header in unread]
-    if len(checked) != count:
-        raise InvalidArgument(f"{len(checked)} headers for {count} bodies", "give one, or None, for each body")
-    return checked if any(checked) else None
+    header_iterable: Iterable[Mapping[str, Any] | None] = [None] * count if headers is None else headers
+    if (
+        type(header_iterable) is not list
+    ):  # A generator may refill one dictionary, so each is copied before the next is read.
+        header_iterable = iterable(header_iterable, "headers", "dictionaries, or None")
+    built = [None if header is None and key is None else one_header(header, key) for header in header_iterable]
+    if len(built) != count:
+        raise InvalidArgument(f"{len(built)} headers for {count} bodies", "give one, or None, for each body")
+    return built if any(built) else None
 
 
-def with_headers(options: Mapping[str, Any], more: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a copy of the job options with the headers in `more` added. Raises InvalidArgument."""
-    return {**options, "headers": {**(one_header(options.get("headers"), None) or {}), **more} or None}
+def with_headers(options: Mapping[str, Any], extra: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a copy of the job options with the headers in `extra` added. Raises InvalidArgument."""
+    return {**options, "headers": {**(one_header(options.get("headers"), None) or {}), **extra} or None}
 
 
 def with_own(header: Header, args: Mapping[str, Any]) -> Header:
@@ -90,6 +92,7 @@ def _checked(headers: Mapping[str, Any]) -> dict[str, Any]:
             raise InvalidArgument(
                 f"headers have the key {name!r}", f"keys must be strings that do not start with {RESERVED!r}"
             )
+
     try:
         msgpack.packb(header)
         return header if is_flat else copy_nested(header)  # The header is packed again when its batch leaves.

@@ -40,13 +40,13 @@ class Histogram:
         `share` selects the quantile: 0.5 is the median. The estimate equals `histogram_quantile` in Prometheus.
         Durations above the highest bucket bound count as that bound.
         """
-        wanted = share * self.count
-        before = 0
+        target_count = share * self.count
+        count_below = 0
         low = 0.0
         for bound, count in zip(self.bounds, self.counts, strict=False):
-            if count and before + count >= wanted:
-                return low + (bound - low) * (wanted - before) / count
-            before = before + count
+            if count and count_below + count >= target_count:
+                return low + (bound - low) * (target_count - count_below) / count
+            count_below = count_below + count
             low = bound
         return low if self.count else None
 

@@ -110,8 +110,8 @@ def host_of(owner: str | None) -> str | None:
 
 def pool_of(owner: str) -> tuple[str, str | None]:
     """Return the name and the host of a pool or another consumer, given its client name."""
-    name, found, _ = owner.rpartition(" on ")
-    return (name.removeprefix("pool "), host_of(owner)) if found else (owner, None)
+    name, separator, _ = owner.rpartition(" on ")
+    return (name.removeprefix("pool "), host_of(owner)) if separator else (owner, None)
 
 
 @load_older_pickles
@@ -212,7 +212,7 @@ class JobDetails:
         id = f"{queue}/{body['offset']}"
         if body["status"] == JobStatus.UNKNOWN:
             raise NotFound(f"job {id} does not exist")
-        plain = (
+        optional_fields = (
             "submitter", "submitted_ms", "leased_ms", "started_ms", "ended_ms", "reason", "retried_as", "owner", "text",
         )  # fmt: skip
         return cls(
@@ -220,7 +220,7 @@ class JobDetails:
             status=status_in(body),
             attempt=body["attempt"],
             failures=body["failures"],
-            **{name: body[name] or None for name in plain},
+            **{name: body[name] or None for name in optional_fields},
             user=body.get("user"),  # older brokers do not send this field
             due_ms=body["due_ms"],
             progress=body["progress"],
@@ -269,12 +269,12 @@ def masked(task: str | None, arguments: Any) -> Any:
     """Return a job's arguments for display. In a job that runs a command, environment variable values are masked."""
     if task != COMMAND or not isinstance(arguments, dict):
         return arguments
-    hidden = {
+    masked_fields = {
         name: {variable: value if variable == INDEX_VARIABLE else MASK for variable, value in variables.items()}
         for name in ("env", "inherited")
         if isinstance(variables := arguments.get(name), dict)
     }
-    return arguments | hidden
+    return arguments | masked_fields
 
 
 def _error(data: bytes | None) -> dict[str, Any] | None:

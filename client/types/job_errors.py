@@ -56,9 +56,11 @@ def fitted(error: Mapping[str, Any]) -> dict[str, Any]:
     fields = dict(error)
     if isinstance(fields["message"], str):
         fields["message"] = shortened(fields["message"], MESSAGE_MAX)
-    taken = sum(len(data) for name in ("arguments", "pickle") if isinstance(data := fields.get(name), bytes))
+    used_bytes = sum(len(data) for name in ("arguments", "pickle") if isinstance(data := fields.get(name), bytes))
     if isinstance(fields.get("traceback"), str):  # The error of a command has no traceback.
-        fields["traceback"] = shortened(fields["traceback"], ERROR_MAX - MESSAGE_MAX - min(taken, 2 * ARGUMENTS_MAX))
+        fields["traceback"] = shortened(
+            fields["traceback"], ERROR_MAX - MESSAGE_MAX - min(used_bytes, 2 * ARGUMENTS_MAX)
+        )
     return fields
 
 
@@ -67,9 +69,10 @@ def arguments_of(error: BaseException) -> bytes | None:
     error_type = type(error)
     if getattr(builtins, error_type.__name__, None) is not error_type or not isinstance(error, Exception):
         return None
-    for shorten in (_arguments, _short_arguments, _text):
+
+    for get_arguments in (_arguments, _short_arguments, _text):
         try:
-            arguments = shorten(error)
+            arguments = get_arguments(error)
             data = values.pack(arguments)
             if len(data) <= ARGUMENTS_MAX:
                 error_type(*arguments)
@@ -88,8 +91,8 @@ def _short_arguments(error: Exception) -> tuple[Any, ...]:
     if isinstance(error, UnicodeDecodeError | UnicodeEncodeError):
         part = error.object[error.start : min(error.end, error.start + ARGUMENT_MAX)]
         return error.encoding, part, 0, len(part), f"{error.reason}, at position {error.start} of {len(error.object)}"
-    arguments = (each[:ARGUMENT_MAX] if isinstance(each, bytes) else each for each in error.args)
-    return tuple(shortened(each, ARGUMENT_MAX) if isinstance(each, str) else each for each in arguments)
+    arguments = (argument[:ARGUMENT_MAX] if isinstance(argument, bytes) else argument for argument in error.args)
+    return tuple(shortened(argument, ARGUMENT_MAX) if isinstance(argument, str) else argument for argument in arguments)
 
 
 def _text(error: Exception) -> tuple[str]:
@@ -117,9 +120,9 @@ class WithoutInit:
 
 
 def _remake(error_type: type[Exception], arguments: tuple[Any, ...], state: Mapping[str, Any]) -> Exception:
-    made = error_type.__new__(error_type, *arguments)
-    made.__dict__.update(state)
-    return made
+    error = error_type.__new__(error_type, *arguments)
+    error.__dict__.update(state)
+    return error
 
 
 def pickle_of(error: BaseException) -> bytes | None:
@@ -134,10 +137,11 @@ def original(data: bytes | None, pickled: bool = False) -> Exception | None:
     error = values.unpack(data) if data else None
     if pickled and isinstance(error, Mapping) and isinstance(error.get("pickle"), bytes):
         try:
-            made = pickle.loads(error["pickle"])
+            unpickled = pickle.loads(error["pickle"])
         except Exception as exception:  # unpickling can raise anything
             return exception
-        return made if isinstance(made, Exception) else None
+        return unpickled if isinstance(unpickled, Exception) else None
+
     if not isinstance(error, Mapping) or not isinstance(error.get("arguments"), bytes):
         return None
     error_type = getattr(builtins, str(error.get("type")), None)
@@ -160,7 +164,7 @@ def is_crash(data: bytes | None, reason: str | None) -> bool:
     if not data:  # A lost pool reports no error. The broker then says, for example, "its lease ended too often".
         return reason is not None and is_loss(reason)
     error = values.unpack(data)
-    # An exception of the user's may have the same name, but its traceback starts with other words.
+    # An exception of the user's may have the same name, but its traceback starts differently.
     return kind_of(data) == "WorkerDied" and str(error.get("traceback")).startswith("WorkerDied")
 
 
@@ -191,6 +195,7 @@ def reason_of(error: BaseException | Mapping[str, Any] | str) -> str:
         error = {"type": type(error).__name__, "message": words_of(error)}
     elif isinstance(error, str):
         error = {"message": error}
+
     error_type = str(error.get("type") or "")
     message = str(error.get("message") or "")
     reason = f"{error_type}: {message}" if error_type and message else error_type or message
@@ -212,13 +217,15 @@ def job_failed(job: str, data: bytes | None, reason: str | None) -> JobFailed:
     error = values.unpack(data) if data else None
     if not isinstance(error, Mapping):
         return JobFailed(f"job {job} failed: {reason or 'no reason was given'}")
+
     error_type = str(error.get("type") or "")
     message = str(error.get("message") or reason or "")
     rank = error.get("rank")
-    where = f" on rank {rank}" if rank is not None else ""
+    location = f" on rank {rank}" if rank is not None else ""
     if host := other_host_in(data):
-        where += f" of {host}" if where else f" on {host}"
-    text = f"job {job} failed{where}: {error_type + ': ' if error_type else ''}{message}"
+        location += f" of {host}" if location else f" on {host}"
+    text = f"job {job} failed{location}: {error_type + ': ' if error_type else ''}{message}"
+
     rank = rank if isinstance(rank, int) else None
     command = error.get("command")
     if isinstance(command, Mapping) and isinstance(code := command.get("exit_code"), int):

@@ -67,11 +67,11 @@ def spans_of(offsets: Iterable[int]) -> list[Span]:
 
 def distinct(spans: Iterable[Span]) -> list[Span]:
     """Return the (first offset, count) ranges sorted, with overlapping and adjacent ranges merged."""
-    found: list[Span] = []
+    merged: list[Span] = []
     for first, count in sorted(spans):
-        end = sum(found[-1]) if found else 0
-        if first > end or not found:
-            found.append((first, count))
+        end = sum(merged[-1]) if merged else 0
+        if first > end or not merged:
+            merged.append((first, count))
         elif first + count > end:
-            found[-1] = (found[-1][0], first + count - found[-1][0])
-    return found
+            merged[-1] = (merged[-1][0], first + count - merged[-1][0])
+    return merged

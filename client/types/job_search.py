@@ -58,13 +58,13 @@ def filter_args(
     tenant: str | int | UUID | None = None,
 ) -> dict[str, Any]:
     """Convert a `JobFilter` into the arguments of a request. Raises InvalidArgument."""
-    wanted = {
+    args = {
         "status": status, "task": task, "submitter": submitter, "text": text,
         "tenant": None if tenant is None else PROPERTIES["tenant"].of_one.pack(tenant, "tenant"),
         "since_ms": None if since is None else past_ms(since, "since"),
         "until_ms": None if until is None else past_ms(until, "until"),
     }  # fmt: skip
-    return {name: value for name, value in wanted.items() if value is not None}
+    return {name: value for name, value in args.items() if value is not None}
 
 
 @load_older_pickles
@@ -137,22 +137,22 @@ class JobRow:
             return self.run.started_at, self.run.seconds if self.run.ended_at or now else None
         if self.leased_at is None:
             return None, None
-        began = began_ms(1000 * self.leased_at, 1000 * (self.started_at or 0)) / 1000
-        ended = self.ended_at or now
-        return began, None if ended is None else max(0.0, ended - began)
+        start = began_ms(1000 * self.leased_at, 1000 * (self.started_at or 0)) / 1000
+        end = self.ended_at or now
+        return start, None if end is None else max(0.0, end - start)
 
     @classmethod
     def from_body(cls, queue: str, body: Mapping[str, Any]) -> JobRow:
         """Build an instance from the broker's reply. For internal use."""
-        times = ("submitted", "leased", "started", "ended", "due")
-        same = ("task", "submitter", "owner", "reason", "retried_as", "progress", "text")
+        time_fields = ("submitted", "leased", "started", "ended", "due")
+        copied_fields = ("task", "submitter", "owner", "reason", "retried_as", "progress", "text")
         return cls(
             id=f"{queue}/{body['offset']}",
             status=body["status"],
             attempt=body["attempt"],
             failures=body["failures"],
-            **{f"{name}_at": body[f"{name}_ms"] / 1000 if body.get(f"{name}_ms") else None for name in times},
-            **{name: body.get(name) or None for name in same if name != "progress"},
+            **{f"{name}_at": body[f"{name}_ms"] / 1000 if body.get(f"{name}_ms") else None for name in time_fields},
+            **{name: body.get(name) or None for name in copied_fields if name != "progress"},
             progress=body.get("progress"),
             arguments=masked(body.get("task"), value_of(body.get("body"))),
             code=body.get("code"),
@@ -184,8 +184,8 @@ class JobPage:
         """The array id of the jobs on this page, for `Client.job_array`, or `""` if the page is empty."""
         if not self.jobs:
             return ""
-        places = [parse_id(job.id) for job in self.jobs]
-        return array_id(places[0][0], spans_of(sorted(offset for _, offset in places)))
+        parsed_ids = [parse_id(job.id) for job in self.jobs]
+        return array_id(parsed_ids[0][0], spans_of(sorted(offset for _, offset in parsed_ids)))
 
     @classmethod
     def from_body(cls, queue: str, body: Mapping[str, Any]) -> JobPage:

@@ -263,15 +263,17 @@ def pack_batch(options: Mapping[str, Any], count: int, accepted: Collection[str]
     """Pack the options of a batch of `count` messages into request arguments. Raises InvalidArgument."""
     args: dict[str, Any] = {}
     options = read_due(options)
-    for name, one in EACH.items():
+    for name, singular in EACH.items():
         if options.get(name) is not None:
             values = several(options[name], name, "one for each")
             if len(values) != count:
                 raise InvalidArgument(f"{len(values)} {name} for {count} bodies", "give one for each body")
-            args[PROPERTIES[one].name] = [PROPERTIES[one].of_one.pack(value, one) for value in values]
-    times = [name for name in ("delay", "due", "delays", "dues") if options.get(name) is not None]
-    if len(times) > 1:
-        raise InvalidArgument(f"{times[0]} and {times[1]} are both given", "give one of them")
+            args[PROPERTIES[singular].name] = [PROPERTIES[singular].of_one.pack(value, singular) for value in values]
+
+    time_options = [name for name in ("delay", "due", "delays", "dues") if options.get(name) is not None]
+    if len(time_options) > 1:
+        raise InvalidArgument(f"{time_options[0]} and {time_options[1]} are both given", "give one of them")
+
     shared = {name: value for name, value in options.items() if name not in EACH}
     return args | _pack(shared, accepted)
 
@@ -289,6 +291,7 @@ def _pack(options: Mapping[str, Any], accepted: Collection[str]) -> dict[str, An
             args |= after_args(value)
         elif (packed := option.of_one.pack(value, name)) is None or packed != option.default:
             args[option.name] = packed
+
     if options.get("delay") is not None and options.get("due") is not None:
         raise InvalidArgument("delay and due are both given", "give one of them")
     if "on_failure" in args and options.get("after") is None:
@@ -296,24 +299,25 @@ def _pack(options: Mapping[str, Any], accepted: Collection[str]) -> dict[str, An
     return args
 
 
-def parents_of(value: After | None, what: str = "after") -> list[Parent]:
+def parents_of(value: After | None, name: str = "after") -> list[Parent]:
     """Return the jobs and arrays in the option `after`. Raises InvalidArgument."""
-    is_one = isinstance(value, str) or hasattr(type(value), "job_id") or hasattr(value, "id")
-    parents: Any = [value] if is_one else () if value is None else value
-    found: list[Parent] = []
+    is_single = isinstance(value, str) or hasattr(type(value), "job_id") or hasattr(value, "id")
+    parents: Any = [value] if is_single else () if value is None else value
+    valid_parents: list[Parent] = []
     if not isinstance(parents, Iterable):
-        raise InvalidArgument(f"{what} is {shown(value)}", "give jobs, or ids of jobs")
+        raise InvalidArgument(f"{name} is {shown(value)}", "give jobs, or ids of jobs")
+
     for parent in parents:
         if hasattr(type(parent), "_as_parent"):
             parent = parent._as_parent()
         elif not isinstance(parent, Parent):
             attribute = "job_id" if hasattr(type(parent), "job_id") else "id"
             if not isinstance(id := parent if isinstance(parent, str) else getattr(parent, attribute, None), str):
-                raise InvalidArgument(f"{what} has {shown(parent)}", "give jobs, or ids of jobs")
+                raise InvalidArgument(f"{name} has {shown(parent)}", "give jobs, or ids of jobs")
             parent = Parent(id, None)
         if parent.id:  # An empty job array has nothing to wait for.
-            found.append(parent)
-    return found
+            valid_parents.append(parent)
+    return valid_parents
 
 
 def after_args(value: After, what: str = "after") -> dict[str, Any]:
@@ -329,4 +333,5 @@ def after_args(value: After, what: str = "after") -> dict[str, Any]:
                 packed[-1][2] += count
             else:
                 packed.append([queue, first, count])
-    return {name: some for name, some in (("after", packed), (INCARNATIONS, (*incarnations,))) if some}
+
+    return {name: items for name, items in (("after", packed), (INCARNATIONS, (*incarnations,))) if items}

@@ -11,14 +11,14 @@ from ...common.text.moments import distance_of, next_moment, offset_or_moment, p
 from ...common.units import Moment, moment_ms
 
 
-def past_ms(given: Moment, what: str) -> int:
-    """Return a time in ms since 1970, reading "15m" as 15 minutes ago. Errors name the argument `what`."""
-    return moment_ms(past_moment(given, _now(), what) if isinstance(given, str) else given, what)
+def past_ms(moment: Moment, name: str) -> int:
+    """Return a time in ms since 1970, reading "15m" as 15 minutes ago. Errors name the argument `name`."""
+    return moment_ms(past_moment(moment, _now(), name) if isinstance(moment, str) else moment, name)
 
 
-def place_in(text: str, what: str) -> int | datetime:
+def place_in(text: str, name: str) -> int | datetime:
     """Parse a position in a topic, which is an offset or a time. Raises InvalidArgument."""
-    return offset_or_moment(text, _now(), what)
+    return offset_or_moment(text, _now(), name)
 
 
 def read_due(options: Mapping[str, Any]) -> Mapping[str, Any]:
@@ -34,9 +34,10 @@ def read_due(options: Mapping[str, Any]) -> Mapping[str, Any]:
             options = {**options, "due": None, "delay": distance}
         else:
             options = {**options, "due": next_moment(due, _now(), "due")}
-    if isinstance(dues, (list, tuple)) and any(isinstance(each, str) for each in dues):
+
+    if isinstance(dues, (list, tuple)) and any(isinstance(moment, str) for moment in dues):
         now = _now()
-        times = [next_moment(each, now, "due") if isinstance(each, str) else each for each in dues]
+        times = [next_moment(moment, now, "due") if isinstance(moment, str) else moment for moment in dues]
         options = {**options, "dues": times}
     return options
 

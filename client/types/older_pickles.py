@@ -15,9 +15,9 @@ def load_older_pickles(cls: T) -> T:
 
 
 def _set_state(self: Any, state: list[Any]) -> None:
-    for at, field in enumerate(fields(self)):
-        if at < len(state):
-            object.__setattr__(self, field.name, state[at])
+    for index, field in enumerate(fields(self)):
+        if index < len(state):
+            object.__setattr__(self, field.name, state[index])
         elif field.default_factory is not MISSING:
             object.__setattr__(self, field.name, field.default_factory())
         elif field.default is not MISSING:

@@ -56,39 +56,44 @@ def literal_of(data: bytes, opcodes_max: int | None = OPCODES_MAX) -> Any:
     try:
         for opcode, argument, _ in islice(genops(data), opcodes_max):
             name = opcode.name
-            before = opcode.stack_before
-            start = marks.pop() - before.index(markobject) if markobject in before else len(stack) - len(before)
-            taken = stack[start:]
+            operand_types = opcode.stack_before
+            start = (
+                marks.pop() - operand_types.index(markobject)
+                if markobject in operand_types
+                else len(stack) - len(operand_types)
+            )
+            operands = stack[start:]
             stack[start:] = []
+
             if name == "STOP":
-                return taken[0]
+                return operands[0]
             if name == "MARK":
                 marks.append(len(stack))
             elif name == "MEMOIZE":
-                memo += taken
-                stack += taken
+                memo += operands
+                stack += operands
             elif name in ("BINGET", "LONG_BINGET"):
                 stack.append(memo[argument or 0])
             elif opcode.stack_after:
-                stack.append(argument if name in _LITERALS else _combined(name, taken))
+                stack.append(argument if name in _LITERALS else _combined(name, operands))
     except (ValueError, LookupError, TypeError, AttributeError, struct.error):
         return ...
     return ...
 
 
-def _combined(name: str, taken: list[Any]) -> Any:
-    match name, taken:
+def _combined(name: str, operands: list[Any]) -> Any:
+    match name, operands:
         case "NEWTRUE" | "NEWFALSE", _:
             return name == "NEWTRUE"
         case "EMPTY_TUPLE" | "TUPLE" | "TUPLE1" | "TUPLE2" | "TUPLE3", _:
-            return (*taken,)
+            return (*operands,)
         case "NEWOBJ", [_, ()]:
-            return _Instance(taken)
+            return _Instance(operands)
         case "EMPTY_LIST", _:
             return []
-        case "APPEND" | "APPENDS", [list(listed), *items]:
-            listed.extend(items)
-            return listed
+        case "APPEND" | "APPENDS", [list(target_list), *items]:
+            target_list.extend(items)
+            return target_list
         case "EMPTY_DICT", _:
             return {}
         case "SETITEM" | "SETITEMS", [dict(target), *items]:
@@ -106,4 +111,4 @@ def _combined(name: str, taken: list[Any]) -> Any:
             (_Object([_, (str(kind), *_)], tuple(state)), bytes(raw)),
         ] if kind in _NUMPY_TYPES:
             return struct.unpack((">" if state[1] == ">" else "<") + _NUMPY_TYPES[kind], raw)[0]
-    return _Object(taken)
+    return _Object(operands)

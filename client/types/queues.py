@@ -312,7 +312,7 @@ class QueueInfo(Info):
         if self.overflow != REJECT:
             return None
         limits = ((self.unfinished, self.max_messages), (self.bytes, self.max_bytes))
-        return max((used / most for used, most in limits if most is not None), default=None)
+        return max((used / limit for used, limit in limits if limit is not None), default=None)
 
 
 class TopicInfo(Info):
@@ -407,9 +407,10 @@ def info_from_body(body: Mapping[str, Any]) -> QueueInfo | TopicInfo | Any:
     fields |= {name: tuple(body.get(name, ())) for name in ("overrides", "notes")}
     if "tenants" in body:
         fields["tenants"] = tuple(TenantInfo(*row) for row in body["tenants"])
+
     groups = tuple(GroupInfo.from_body(group) for group in body["groups"])
-    kind = TopicInfo if body["kind"] == "topic" else QueueInfo
-    return kind(**fields, groups=groups)
+    info_class = TopicInfo if body["kind"] == "topic" else QueueInfo
+    return info_class(**fields, groups=groups)
 
 
 def unfinished(body: Mapping[str, Any]) -> int:

@@ -21,11 +21,11 @@ _SCALARS: Final = frozenset({type(None), bool, int, float, complex, str, bytes})
 def warn_of_lost_attributes(sent: Any, arrived: Any) -> None:
     """Compare a dataclass with the object that the receiver would build. Private attributes count as caches."""
     cls: Any = type(sent)
-    judged = _get_judged(cls)
+    checked_names = _get_judged(cls)
     for name, value in [*getattr(sent, "__dict__", {}).items()]:
-        if name in judged or name.startswith("_") or not _differs(value, vars(arrived).get(name)):
+        if name in checked_names or name.startswith("_") or not _differs(value, vars(arrived).get(name)):
             continue
-        judged.add(name)
+        checked_names.add(name)
         is_cached = hasattr(getattr(cls, name, None), "__get__")  # It belongs to a `cached_property`, for example.
         if not is_cached and (name not in vars(arrived) or not _is_new_each_time(sent, arrived, name)):
             warn_once(f"{cls.__name__}.{name} is not a field, so it arrives changed or not at all: make it a field")
@@ -33,25 +33,28 @@ def warn_of_lost_attributes(sent: Any, arrived: Any) -> None:
 
 @lru_cache(maxsize=1_000)
 def _get_judged(cls: type) -> set[str]:
-    """Return the names that need no further look. The caller adds to them."""
+    """Return the attribute names that need no further check. The caller adds to them."""
     return {field.name for field in dataclasses.fields(cls)}
 
 
 def _differs(first: Any, second: Any, depth: int = 3) -> bool:
     """Return whether two values clearly differ. Objects of other types than these may not be comparable."""
-    kind = type(first)
+    cls = type(first)
     if first is None or second is None:
         return first is not second
-    if kind is type(second) and kind is getattr(sys.modules.get("numpy"), "ndarray", None):
+    if cls is type(second) and cls is getattr(sys.modules.get("numpy"), "ndarray", None):
         return first.shape != second.shape or not (first.dtype.hasobject or first.tobytes() == second.tobytes())
-    if kind is type(second) and isinstance(first, list | tuple | dict | set | frozenset):
+    if cls is type(second) and isinstance(first, list | tuple | dict | set | frozenset):
         if len(first) != len(second) or not depth or isinstance(first, set | frozenset):
             return len(first) != len(second)
-        pairs = zip(*(each.items() if isinstance(each, dict) else each for each in (first, second)), strict=True)
-        return any(_differs(one, other, depth - 1) for one, other in islice(pairs, ITEMS_MAX))
-    return {kind, type(second)} <= _SCALARS and first != second and first == first
+        pairs = zip(
+            *(container.items() if isinstance(container, dict) else container for container in (first, second)),
+            strict=True,
+        )
+        return any(_differs(first_item, second_item, depth - 1) for first_item, second_item in islice(pairs, ITEMS_MAX))
+    return {cls, type(second)} <= _SCALARS and first != second and first == first
 
 
 def _is_new_each_time(sent: Any, arrived: Any, name: str) -> bool:
-    again = type(sent)(**{field.name: getattr(sent, field.name) for field in dataclasses.fields(sent) if field.init})
-    return _differs(vars(arrived)[name], vars(again).get(name))
+    rebuilt = type(sent)(**{field.name: getattr(sent, field.name) for field in dataclasses.fields(sent) if field.init})
+    return _differs(vars(arrived)[name], vars(rebuilt).get(name))

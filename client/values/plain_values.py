@@ -97,6 +97,7 @@ def to_plain(value: Any, fields: Fields = "all") -> Any:
         return to_plain(value.value)
     if isinstance(value, AS_STRINGS):
         return str(value)
+
     if is_model(cls):
         dumped = _dump_model(value, fields)
         return merged(_with_json_leaves(to_plain(dumped)), value, partial(_mark_unset, fields == "needed"))
@@ -106,6 +107,7 @@ def to_plain(value: Any, fields: Fields = "all") -> Any:
         return {to_plain(key): to_plain(item, fields) for key, item in value.items()}
     if not isinstance(value, list | tuple | set | frozenset):
         return value
+
     items = [to_plain(item, fields) for item in value]
     if isinstance(value, set | frozenset) and SCALARS.issuperset(map(type, items)):
         return set(items) if isinstance(value, set) else frozenset(items)
@@ -127,6 +129,7 @@ def merged(plain: Any, value: Any, choose: Callable[[Any, Any], Any]) -> Any:
         return plain
     if getattr(cls, "__pydantic_root_model__", False):
         return merged(plain, value.root, choose)
+
     if isinstance(plain, dict) and (is_model(cls) or dataclasses.is_dataclass(cls)):
         fields = fields_of(value)
         plain = {key: merged(item, fields.get(_field_name(cls, key)), choose) for key, item in plain.items()}
@@ -135,7 +138,7 @@ def merged(plain: Any, value: Any, choose: Callable[[Any, Any], Any]) -> Any:
         pairs = {str(key): pair for key, pair in pairs.items()} | pairs  # JSON has only strings as keys.
         plain = dict(merged(pair, pairs.get(pair[0]), choose) for pair in plain.items())
     elif isinstance(plain, list | tuple) and isinstance(value, list | tuple) and len(plain) <= len(value):
-        plain = type(plain)(merged(item, other, choose) for item, other in zip(plain, value, strict=False))
+        plain = type(plain)(merged(item, value_item, choose) for item, value_item in zip(plain, value, strict=False))
     elif isinstance(plain, list | set | frozenset) and isinstance(value, set | frozenset):
         items = {repr(to_plain(item)): item for item in value}
         plain = type(plain)(merged(item, items.get(repr(item)), choose) for item in plain)
@@ -166,7 +169,9 @@ def _mark_unset(omits_defaults: bool, plain: Any, value: Any) -> Any:
 def restore_unset(plain: Any, value: Any) -> Any:
     """Remove the fields that `plain` marks as unset from the set fields of a model. Pass this function to `merged`."""
     if isinstance(plain, dict) and is_model(cls := type(value)):
-        value.model_fields_set.difference_update(_field_name(cls, it) for it in plain if type(it) is values.MarkedKey)
+        value.model_fields_set.difference_update(
+            _field_name(cls, key) for key in plain if type(key) is values.MarkedKey
+        )
     return plain
 
 
@@ -199,34 +204,39 @@ def list_field_names(dataclass: Any) -> tuple[str, ...]:
     return tuple([field.name for field in dataclasses.fields(dataclass)])
 
 
-def difference(sent: Any, arrived: Any, where: str, is_same: Callable[[Any, Any], bool] | None = None) -> str:
+def difference(sent: Any, arrived: Any, label: str, is_same: Callable[[Any, Any], bool] | None = None) -> str:
     """Describe the first part of `sent` that differs in `arrived`, or return "". `is_same` may excuse a part."""
     if sent is arrived or (is_same is not None and is_same(sent, arrived)):
         return ""
+
     cls = type(sent)
-    changed = f"{where} is of type {cls.__name__}, and would arrive as {type(arrived).__name__}"
+    type_message = f"{label} is of type {cls.__name__}, and would arrive as {type(arrived).__name__}"
     if isinstance(sent, PurePath) and isinstance(arrived, PurePath | str):
-        return "" if str(sent) == str(arrived) else changed
+        return "" if str(sent) == str(arrived) else type_message
     if is_converted(cls) and cls is not type(arrived) and not isinstance(sent, str | int | float):
-        return changed
+        return type_message
+
     if is_model(cls) or dataclasses.is_dataclass(cls):
-        ours = fields_of(sent)
-        theirs = fields_of(arrived)
-        if not is_model(cls) and not getattr(sent, "__dict__", {}).keys() <= ours.keys():
+        sent_fields = fields_of(sent)
+        arrived_fields = fields_of(arrived)
+        if not is_model(cls) and not getattr(sent, "__dict__", {}).keys() <= sent_fields.keys():
             from .lost_attributes import warn_of_lost_attributes  # Most dataclasses have only fields.
 
             warn_of_lost_attributes(sent, arrived)
-        parts = [(item, theirs.get(name), f"{where}.{name}") for name, item in ours.items()]
+        parts = [(item, arrived_fields.get(name), f"{label}.{name}") for name, item in sent_fields.items()]
     elif isinstance(sent, dict) and isinstance(arrived, dict) and len(sent) == len(arrived):
-        parts = [(key, other, f"a key of {where}") for key, other in zip(sent, arrived, strict=True)]
-        parts += [(sent[key], other, f"{where}[{key!r}]") for key, other in zip(sent, arrived.values(), strict=True)]
+        parts = [(key, arrived_item, f"a key of {label}") for key, arrived_item in zip(sent, arrived, strict=True)]
+        parts += [
+            (sent[key], arrived_item, f"{label}[{key!r}]")
+            for key, arrived_item in zip(sent, arrived.values(), strict=True)
+        ]
     elif isinstance(sent, list | tuple) and isinstance(arrived, list | tuple) and len(sent) == len(arrived):
-        parts = [(item, arrived[place], f"{where}[{place}]") for place, item in enumerate(sent)]
+        parts = [(item, arrived[index], f"{label}[{index}]") for index, item in enumerate(sent)]
     # Compare the strings too, because NaN is not equal to itself.
     elif sent == arrived or (isinstance(sent, float | Decimal) and str(sent) == str(arrived)):
         return ""
     elif isinstance(sent, set | frozenset) and sent:
-        return f"the items of {where} would arrive as other values"
+        return f"the items of {label} would arrive as other values"
     else:
-        return changed if cls is not type(arrived) else f"{where} would arrive with another value"
+        return type_message if cls is not type(arrived) else f"{label} would arrive with another value"
     return next(filter(None, (difference(*part, is_same) for part in parts)), "")

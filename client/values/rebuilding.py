@@ -34,7 +34,7 @@ def is_built_in(annotation: Any) -> bool:
 
 
 def convert_checked(
-    value: Any, converter: Converter, where: str, readings: Sequence[Reading], only_set: bool = False
+    value: Any, converter: Converter, label: str, readings: Sequence[Reading], only_set: bool = False
 ) -> tuple[Any, Reading]:
     """Convert a value to types that msgpack can serialize, and return it with the first reading that rebuilds it.
 
@@ -50,20 +50,20 @@ def convert_checked(
         if only_set:
             for fields in ("needed", "set"):
                 with suppress(InvalidArgument):
-                    return _convert_checked(value, converter, where, reading, fields), reading
+                    return _convert_checked(value, converter, label, reading, fields), reading
         try:
-            return _convert_checked(value, converter, where, reading, "all"), reading
+            return _convert_checked(value, converter, label, reading, "all"), reading
         except InvalidArgument as error:
             errors.append(error)
     raise errors[0]
 
 
-def _convert_checked(value: Any, converter: Converter, where: str, reading: Reading, fields: Fields) -> Any:
+def _convert_checked(value: Any, converter: Converter, label: str, reading: Reading, fields: Fields) -> Any:
     try:
         plain = to_plain(value, fields)
-        change = difference(value, converter.rebuild(plain, where, reading), where)
+        change = difference(value, converter.rebuild(plain, label, reading), label)
     except (RecursionError, TypeError, ValueError) as error:
-        raise InvalidArgument(f"{where} cannot be sent: {error}") from error
+        raise InvalidArgument(f"{label} cannot be sent: {error}") from error
     if not change:
         return plain
 

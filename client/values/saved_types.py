@@ -44,8 +44,8 @@ class SavedTypes:
             except InvalidArgument:
                 data = pack(plain := to_plain(value))
                 shape = self._shape_of(True, value)
-            if found := difference(value, self._rebuilt(plain, shape), "the value"):
-                raise InvalidArgument(found, "save a plain value")
+            if change := difference(value, self._rebuilt(plain, shape), "the value"):
+                raise InvalidArgument(change, "save a plain value")
         except (RecursionError, TypeError, ValueError) as error:
             raise InvalidArgument(f"this value cannot be packed: {error}") from error
         return data, [shape, False]
@@ -55,8 +55,8 @@ class SavedTypes:
 
         The entry for the `stored` value stays, because the process may die before it has replaced that value.
         """
-        old = zlib.crc32(stored or b"")
-        self.shapes[name] = {old: self.shapes.get(name, {}).get(old), zlib.crc32(data): entry}
+        old_checksum = zlib.crc32(stored or b"")
+        self.shapes[name] = {old_checksum: self.shapes.get(name, {}).get(old_checksum), zlib.crc32(data): entry}
         return pack(zlib.compress(pack(self.shapes)))
 
     def entry(self, name: str, data: bytes) -> Any:
@@ -80,7 +80,8 @@ class SavedTypes:
         if cls not in _CONTAINERS and is_converted(cls):
             self._classes[_name_of(cls)] = cls
             return [_name_of(cls), [*map(shape_of, fields_of(value).items())] if is_dataclass(cls) else []]
-        base = next((each for each in _CONTAINERS if isinstance(value, each)), None)
+
+        base = next((container for container in _CONTAINERS if isinstance(value, container)), None)
         if base is None or SCALARS.issuperset(map(type, value.items() if base is dict else value)):
             return None
         shapes = [*map(shape_of, _parts_of(value, base))]
@@ -117,9 +118,10 @@ def _class_called(name: str) -> type:
     cls: Any = getattr(sys.modules.get(module), "__dict__", {}).get(path)
     if isinstance(cls, type) and is_converted(cls):
         return cls
+
     classes: list[type] = [object]
     while classes:
-        classes += type.__subclasses__(each := classes.pop())
-        if each.__qualname__ == path and each.__module__ == module and is_converted(each):
-            return each
+        classes += type.__subclasses__(candidate := classes.pop())
+        if candidate.__qualname__ == path and candidate.__module__ == module and is_converted(candidate):
+            return candidate
     raise InvalidArgument(f"the saved value has the unknown class {name}", f"import {module} before you read the value")

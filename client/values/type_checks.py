@@ -29,7 +29,7 @@ def check_of(annotation: Any) -> Check | None:
     if origin in (dict, Mapping):
         return _map_of(*map(check_of, arguments if len(arguments) == 2 else (Any, Any)))
     if origin is tuple and arguments[1:] != (...,) and annotation is not typing.Tuple:  # noqa: UP006
-        return _tuple_of([check_of(each) for each in arguments])
+        return _tuple_of([check_of(argument) for argument in arguments])
     if origin in _LISTS or origin in _SETS:
         fits = _is_list if origin in _LISTS else _is_set
         return _items_of(fits, arguments[0] if arguments else Any, exact=_exact_types(arguments))
@@ -84,17 +84,17 @@ def _exact_types(arguments: tuple[Any, ...]) -> frozenset[type]:
     """Return the plain types that a list's items may have, so that one set comparison can accept most lists."""
     if not arguments:
         return frozenset()
-    union = typing.get_origin(arguments[0]) in (typing.Union, types.UnionType)
-    options = typing.get_args(arguments[0]) if union else (arguments[0],)
+    is_union = typing.get_origin(arguments[0]) in (typing.Union, types.UnionType)
+    options = typing.get_args(arguments[0]) if is_union else (arguments[0],)
     exact = {option for option in options if option in (int, float, str, bytes, bool)}
     return frozenset(exact | {int} if float in exact else exact)
 
 
-def _items_of(is_right: Check, item: Any, exact: frozenset[type]) -> Check:
+def _items_of(is_container: Check, item: Any, exact: frozenset[type]) -> Check:
     check = check_of(item)
 
     def fits(value: Any) -> bool:
-        if not is_right(value):
+        if not is_container(value):
             return False
         return check is None or set(map(type, value)) <= exact or all(map(check, value))
 
@@ -120,7 +120,7 @@ def _map_of(key: Check | None, item: Check | None) -> Check:
 
 
 def _any_of(checks: list[Check | None]) -> Check | None:
-    known = [check for check in checks if check is not None]
-    if len(known) < len(checks):
+    defined_checks = [check for check in checks if check is not None]
+    if len(defined_checks) < len(checks):
         return None
-    return reduce(lambda first, second: lambda value: first(value) or second(value), known)
+    return reduce(lambda first, second: lambda value: first(value) or second(value), defined_checks)

@@ -41,23 +41,25 @@ def run_block(
     generation = forks.generation()
     assert running is not None
     assert running.origin.pack_error is not None
+
     values: list[Any] = []
     packed = dict[int, bytes]()
     errors = dict[int, bytes]()
     size = 0
+
     for running.call, item in enumerate(items):
         try:
             if function is not None and type(item) is tuple:
-                called = function
-                value = called(*item)
+                callee = function
+                value = callee(*item)
             else:
-                called, args, kwargs = load(item)
-                value = called(*args, **kwargs)
+                callee, args, kwargs = load(item)
+                value = callee(*args, **kwargs)
             if type(value) not in NUMBERS:
                 zone_count = lost_zones.count
                 value, packed[running.call] = None, (data := encoder.pack_item(value))
                 if lost_zones.count != zone_count:
-                    encoder.warn_of_zones(zone_count, called)
+                    encoder.warn_of_zones(zone_count, callee)
                 size += len(data)
         except BaseException as error:
             if isinstance(error, Killed | JobCancelled) or generation != forks.generation():
@@ -71,6 +73,7 @@ def run_block(
             job = running.metadata[0]
             errors[running.call] = running.origin.pack_error(error, job, running.headers[TASK])
             garbage.clear_frames()
+
         values.append(value)
         if running.is_killed or size > BYTES_MAX or generation != forks.generation():
             break

@@ -46,39 +46,43 @@ def fetch_bundle(origin: JobOrigin, reference: Reference, job: JobMetadata | Non
     return bundle
 
 
-def enter(bundle: Bundle, cache: Path, own: FrozenModules | None) -> Path | None:
-    """Switch this process permanently to a bundle's code. `own` is the import finder for the pool's own code.
+def enter(bundle: Bundle, cache: Path, pool_finder: FrozenModules | None) -> Path | None:
+    """Switch this process permanently to a bundle's code. `pool_finder` is the import finder for the pool's own code.
 
     Returns the directory into which the bundle was unpacked, or None if this host has the program's files.
     Raises InvalidArgument if a path in the bundle would escape the `cache` directory.
     """
     importlib.import_module(".program_state", __package__)  # The bundle could hide standard modules that it needs.
 
-    tops = {name.partition(".")[0] for name in bundle.modules}
+    top_packages = {name.partition(".")[0] for name in bundle.modules}
     finder = FrozenModules({}, False)
     # If the pool itself has all the needed modules, the call keeps the pool's working directory and data files.
-    stays = not bundle.is_isolated and all(finder.usual_spec(name) is not None for name in bundle.needed)
+    keeps_directory = not bundle.is_isolated and all(finder.usual_spec(name) is not None for name in bundle.needed)
     local_path: Callable[[str], str] = str
     if not _is_here(bundle):
         tree = _unpacked(bundle, cache)
         local_path = lambda path: str(_below(tree, path))  # noqa: E731
     sources = {name: Source(local_path(source.path), source.text) for name, source in bundle.modules.items()}
-    if stays and local_path is not str:
+    if keeps_directory and local_path is not str:
         sources |= _beside_own_files(bundle.modules, finder)
-    for known in (sys.modules, modules.frozen, {} if own is None else own.sources):
-        for name in [name for name in known if name.partition(".")[0] in tops]:
-            del known[name]
+
+    for registry in (sys.modules, modules.frozen, {} if pool_finder is None else pool_finder.sources):
+        for name in [name for name in registry if name.partition(".")[0] in top_packages]:
+            del registry[name]
     sys.meta_path.insert(0, FrozenModules(sources, False))
     modules.frozen.update(sources)
+
     directories = [path for path in map(local_path, bundle.path) if os.path.isdir(path)]
-    sys.path[:] = dict.fromkeys([*sys.path, *directories] if stays else [*directories, *sys.path])
-    if not stays:
+    sys.path[:] = dict.fromkeys([*sys.path, *directories] if keeps_directory else [*directories, *sys.path])
+    if not keeps_directory:
         os.chdir(local_path(bundle.directory))
+
     if bundle.script is not None:
         show_in_tracebacks(bundle.script)
     os.environ.update(bundle.variables)
     if bundle.variables_file:
         os.environ.update(json.loads(Path(bundle.variables_file).read_text()))
+
     sys.argv[:] = bundle.argv or sys.argv[:1]
     time.tzset()
     if 0 < bundle.log_level < logging.getLogger().level:
@@ -133,6 +137,7 @@ def _is_here(bundle: Bundle) -> bool:
         )
     except OSError:
         return False
+
     paths = [source.path for source in (*bundle.modules.values(), bundle.script) if source is not None]
     if is_shared and (not paths or any(map(os.path.exists, paths))):
         return True
@@ -144,6 +149,7 @@ def _unpacked(bundle: Bundle, cache: Path) -> Path:
     tree = cache / "tree"
     if tree.is_dir():
         return tree
+
     cache.mkdir(parents=True, exist_ok=True)
     draft = Path(tempfile.mkdtemp(dir=cache))
     try:
@@ -174,11 +180,13 @@ def _below(tree: Path, path: str) -> Path:
 
 def _beside_own_files(sources: Sources, finder: FrozenModules) -> Sources:
     """Return the modules in `sources` that the pool also has, with their paths changed to the pool's files."""
-    found = {}
+    relocated = {}
     specs = {top: finder.usual_spec(top) for top in {name.partition(".")[0] for name in sources}}
     for name, source in sources.items():
         top, *_ = parts = name.split(".")
         if (spec := specs[top]) is not None and spec.has_location and spec.origin:
             stem = os.path.join(root_of(top, spec.origin), *parts)
-            found[name] = source._replace(path=os.path.join(stem, "__init__.py") if source.is_package else f"{stem}.py")
-    return found
+            relocated[name] = source._replace(
+                path=os.path.join(stem, "__init__.py") if source.is_package else f"{stem}.py"
+            )
+    return relocated

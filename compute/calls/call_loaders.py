@@ -53,13 +53,18 @@ class CallLoader:
         calls = list[LoadedCall]()
         assert running is not None
         assert spare is not None
-        each = [(Running(running.origin, (it,)), fields) for it, fields in zip(running.metadata, jobs, strict=True)]
-        if not each:
+
+        job_fields = [
+            (Running(running.origin, (metadata,)), fields)
+            for metadata, fields in zip(running.metadata, jobs, strict=True)
+        ]
+        if not job_fields:
             job, body = spare
-            each = [(job, arguments_of(job.origin.whole(job.metadata[0], body) if is_stub(body) else body))]
-        for job, fields in each:
+            job_fields = [(job, arguments_of(job.origin.whole(job.metadata[0], body) if is_stub(body) else body))]
+        for job, fields in job_fields:
             with job:
                 calls.append(self._load(fields))
+
         first = calls[0]
         arguments = [call.args[0][0] for call in calls[: len(jobs)]]
         finals = [call.is_final() for call in calls]
@@ -98,27 +103,30 @@ def named_loader(find: Callable[[str], Callable[..., Any]]) -> Callable[..., Loa
         # A bundle brings its code along, so all pools have the same version of it.
         package = module.partition(".")[0] if programs.entered is None else ""
         try:
-            found = find(function)
+            callee = find(function)
         except InvalidArgument as error:
             if package:
                 mark_refusal(error, FUNCTION, [package])
             raise
+
         running = running_call()
         encoder = encoder_of_calls(False)
         kwargs = kwargs or {}
         if running is not None and REUSE in running.headers:
             from .reuse_check import mark_other_code  # imported here because few pools need it
 
-            mark_other_code(found)
+            mark_other_code(callee)
         programs.compare_state()
+
         if not block:
             args, kwargs = _with_parents(args, kwargs, may_unpickle=False)
-            return LoadedCall(found, args, kwargs, encoder, finals=(final,), named_package=package)
-        bound = values.pack([args[:-1], kwargs])
+            return LoadedCall(callee, args, kwargs, encoder, finals=(final,), named_package=package)
+
+        packed_partial = values.pack([args[:-1], kwargs])
 
         def load(item: bytes) -> Call:  # Each call gets a copy of a partial's arguments.
-            first, named = values.unpack(bound)
-            return found, [*first, *values.unpack(item)], named
+            partial_args, partial_kwargs = values.unpack(packed_partial)
+            return callee, [*partial_args, *values.unpack(item)], partial_kwargs
 
         return LoadedCall(run_block, (args[-1], None, load, encoder), {}, encoder, finals=(final,))
 
@@ -155,6 +163,7 @@ def _unpickle(load: Callable[[], tuple[Any, Any, Any]], final: bool, pickled_res
         if final and programs.entered is not None and not isinstance(error, PenstockError):
             raise FinalError from error  # a retry is pointless: every pool would load the same code
         raise
+
     programs.compare_state()
     call = LoadedCall(function, args, kwargs, encoder_of_calls(pickled_results), finals=(final,))
     if (running := running_call()) is not None and AS_TASK in running.headers:
@@ -169,26 +178,26 @@ def _unpickle(load: Callable[[], tuple[Any, Any, Any]], final: bool, pickled_res
 def _unpickle_block(pickled_results: bool, function: Any, arguments: Any, namespace: str) -> tuple[Any, Any, Any]:
     """Load a block of pickled calls, and return the call that runs it."""
     loaded, (items,), _ = programs.load(function, arguments, namespace)
-    same = loaded if _is_unchanging(loaded) else None
+    shared_function = loaded if _is_unchanging(loaded) else None
 
     def load(item: Any) -> Call:
-        if same is not None and type(item) is bytes:
-            return same, *pickle.loads(item)
+        if shared_function is not None and type(item) is bytes:
+            return shared_function, *pickle.loads(item)
         data = pickle.dumps((item, {})) if type(item) is tuple else item
         return programs.load(function, [data, [], []] if type(data) is bytes else data, namespace)
 
-    return run_block, (items, same, load, encoder_of_calls(pickled_results)), {}
+    return run_block, (items, shared_function, load, encoder_of_calls(pickled_results)), {}
 
 
 def _is_unchanging(function: Any) -> bool:
     """Return whether a call cannot change an unpickled function, so that the next call need not unpickle it again."""
     if type(function) is partial:
         inner = function.func
-        held = [*function.args, *function.keywords.values()]
-        return _IMMUTABLE.issuperset(map(type, held)) and _is_unchanging(inner)
+        bound_values = [*function.args, *function.keywords.values()]
+        return _IMMUTABLE.issuperset(map(type, bound_values)) and _is_unchanging(inner)
     if type(function) is FunctionType:
-        held = [*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()]
-        return not function.__closure__ and _IMMUTABLE.issuperset(map(type, held))
+        bound_values = [*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()]
+        return not function.__closure__ and _IMMUTABLE.issuperset(map(type, bound_values))
     return isinstance(function, type) or isinstance(getattr(function, "__self__", None), ModuleType)
 
 

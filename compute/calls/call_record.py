@@ -67,6 +67,7 @@ class RecordedCall:
         if not recorder.project and (entered := programs.entered) is not None:
             recorder.project = entered.bundle.directory
             recorder.is_portable = entered.bundle.is_isolated
+
         recorder.begin(self._recording, (function, programs.initializer), arguments)
         running.record_so_far = self._record_so_far
         if True in map(_MAY_HAVE_SAVED, running.metadata):
@@ -93,9 +94,9 @@ class RecordedCall:
 
     def share(self, exchange: Callable[[bytes], Iterable[bytes]], is_batch: bool) -> None:
         """Add the inputs of the other ranks. `exchange` takes this rank's record, and returns every rank's record."""
-        own = self.finish()
-        for other in {*exchange(own)} - {own, b""}:
-            self._recorder.resume(self._recording, other)
+        local_record = self.finish()
+        for other_record in {*exchange(local_record)} - {local_record, b""}:
+            self._recorder.resume(self._recording, other_record)
         self._mark([ALL_RANKS] if is_batch else [])
 
     def store(self, record: bytes) -> None:
@@ -107,10 +108,11 @@ class RecordedCall:
 
     def _record_so_far(self, comm: Any = None) -> bytes:
         if comm is not None:
-            own = self._record_so_far()
-            for other in {*comm.allgather(own)} - {own, b""}:
-                self._recorder.resume(self._recording, other)
+            local_record = self._record_so_far()
+            for other_record in {*comm.allgather(local_record)} - {local_record, b""}:
+                self._recorder.resume(self._recording, other_record)
             return b""
+
         self._note_doubts()
         if self._recording.footprint is not None:
             self._recording.footprint.on_creation = self._renew_saved_record

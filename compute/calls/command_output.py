@@ -42,9 +42,11 @@ class Output:
         self._size += len(data)
         if self._keeps_all and self._size > 2 * KEPT_BYTES and not self._lost:
             self._spool(data)
+
         free_bytes = KEPT_BYTES - len(self._first)
         self._first += data[:free_bytes]
         self._last = (self._last + data[free_bytes:])[-KEPT_BYTES:]
+
         self._line += data
         end = max(self._line.rfind(b"\n"), self._line.rfind(b"\r")) + 1  # progress bars use only \r
         if not data or len(self._line) - end > LINE_MAX:
@@ -89,20 +91,21 @@ class Output:
         blocks: Any = [self._first + self._last] if self._file is None else _Blocks(self._file, self._size)
         with suppress(PenstockError):
             connection = origin.connected(min(PATIENCE_S, max(0.1, end_s - time.monotonic())))._connection
-            head = b"\x92" + pack(check_of(self.text))
+            prefix = b"\x92" + pack(check_of(self.text))
             value = None
             try:
-                if not self._lost and self._size < min(SAVED_BYTES, least_spread(connection)) - len(head) - 5:
-                    value = head + pack(b"".join(blocks))
+                if not self._lost and self._size < min(SAVED_BYTES, least_spread(connection)) - len(prefix) - 5:
+                    value = prefix + pack(b"".join(blocks))
                 elif not self._lost:
                     steps = stored(connection, job, blocks, self._size, files_of(connection))
                     ref = connection.run(within(Deadline(max(0.0, end_s - time.monotonic() - 1)), steps))
-                    value = pack_stub([head + InPieces.of_size(self._size), ref])
+                    value = pack_stub([prefix + InPieces.of_size(self._size), ref])
             except (PenstockError, OSError) as error:
                 self._lost = str(error)
+
             name = WHOLE_OUTPUT + stream
-            saving = save_value(job.queue, job.offset, job.lease, name, value or head + pack(self._lost))
-            connection.run(within(Deadline(max(0.1, end_s - time.monotonic())), saving))
+            save_steps = save_value(job.queue, job.offset, job.lease, name, value or prefix + pack(self._lost))
+            connection.run(within(Deadline(max(0.1, end_s - time.monotonic())), save_steps))
 
     def close(self) -> None:
         if self._file is not None:

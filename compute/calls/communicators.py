@@ -25,7 +25,7 @@ def warn_of_communicators(running: Running, comm: Any, function: Any, arguments:
         return
     while type(function) is partial:
         function, arguments = function.func, [*arguments, *function.args, *function.keywords.values()]
-    values = (it.__self__ if type(it) is MethodType else it for it in (function, *arguments))
+    values = (argument.__self__ if type(argument) is MethodType else argument for argument in (function, *arguments))
     for name in {type(value).__name__ for value in values if _holds_communicator(value)}:
         running.log([
             f"{NOTE}a call with several ranks has received an instance of {name} that holds an MPI communicator. "
@@ -35,11 +35,13 @@ def warn_of_communicators(running: Running, comm: Any, function: Any, arguments:
 
 
 def _holds_communicator(value: object) -> bool:
-    comm = sys.modules["mpi4py.MPI"].Comm
+    comm_class = sys.modules["mpi4py.MPI"].Comm
     level = [value]
     for _ in range(LEVELS):
-        found = {id(it): it for it in level if not issubclass(type(it), (type, ModuleType, FunctionType, comm))}
-        level = gc.get_referents(*found.values())[:SEARCHED_MAX]
-        if any(issubclass(type(it), comm) and it and it.Get_size() > 1 for it in level):  # type: ignore[attr-defined]
+        objects = {
+            id(item): item for item in level if not issubclass(type(item), (type, ModuleType, FunctionType, comm_class))
+        }
+        level = gc.get_referents(*objects.values())[:SEARCHED_MAX]
+        if any(issubclass(type(item), comm_class) and item and item.Get_size() > 1 for item in level):  # type: ignore[attr-defined]
             return True
     return False

@@ -34,30 +34,33 @@ class CopiedGenerators:
         from ...capture.objects.generators import SETTING_STATE
         from ...capture.state.seeds import digest_of_generators
 
-        found = Watched()
-        began_s = time.monotonic()
-        for module in (own := {"__main__", *modules.frozen}):
+        watched = Watched()
+        start_s = time.monotonic()
+        for module in (user_modules := {"__main__", *modules.frozen}):
             namespace = modules.attributes_of(sys.modules.get(module)).copy()
             for name, value in [*namespace.items()]:
-                if type(value).__module__ in own and type(value).__dictoffset__:
-                    namespace |= {f"{name}.{key}": it for key, it in vars(value).items() if is_generator(it)}
+                if type(value).__module__ in user_modules and type(value).__dictoffset__:
+                    namespace |= {
+                        f"{name}.{key}": attribute for key, attribute in vars(value).items() if is_generator(attribute)
+                    }
             for name, value in namespace.items():
                 if is_generator(value) and (program, name) not in self._drawn:
-                    uses = (it.__code__.co_names for it in namespace.values() if type(it) is FunctionType)
+                    uses = (item.__code__.co_names for item in namespace.values() if type(item) is FunctionType)
                     if not any(
                         name.rpartition(".")[2] in names and SETTING_STATE.intersection(names) for names in uses
                     ):
-                        found.append((name, value, digest_of_generators([value])))
-        self._next_s[key] = began_s + REST * (time.monotonic() - began_s)
-        return found
+                        watched.append((name, value, digest_of_generators([value])))
+
+        self._next_s[key] = start_s + REST * (time.monotonic() - start_s)
+        return watched
 
     def warn(self, running: Running, watched: Watched, program: str) -> None:
         from ...capture.state.seeds import digest_of_generators
 
-        for name, generator, before in watched:
-            if (program, name) not in self._drawn and digest_of_generators([generator]) != before:
+        for name, generator, old_digest in watched:
+            if (program, name) not in self._drawn and digest_of_generators([generator]) != old_digest:
                 self._drawn.add((program, name))
-                digest = sha256(f"{program} {name}".encode() + before).hexdigest()[:16]
+                digest = sha256(f"{program} {name}".encode() + old_digest).hexdigest()[:16]
                 try:
                     Path(running.origin.pool_directory, f"drawn-{digest}").touch(exist_ok=False)
                 except FileExistsError:

@@ -40,6 +40,7 @@ class AllowedModules:
                 f"this pool runs no functions of the module {module_name!r}",
                 f"it allows only {', '.join(self._names)}; more can be allowed with `penstock pool start --allow`",
             )
+
         try:
             module = importlib.import_module(module_name)
         except Exception as error:
@@ -47,38 +48,40 @@ class AllowedModules:
                 f"the pool cannot import {module_name!r}: {type(error).__name__}: {error}",
                 missing_module_hint() if isinstance(error, ModuleNotFoundError) else "",
             ) from error
-        found: Any = module
+
+        target: Any = module
         for part in path.split("."):
-            found = getattr(found, part, None) if found is module or isinstance(found, type) else None
-            if found is None:
-                missing = InvalidArgument(f"the module {module_name!r} has no function {path!r}")
-                raise other_module(module_name) or missing
-            if not self._defines(found):
+            target = getattr(target, part, None) if target is module or isinstance(target, type) else None
+            if target is None:
+                error_if_missing = InvalidArgument(f"the module {module_name!r} has no function {path!r}")
+                raise other_module(module_name) or error_if_missing
+            if not self._defines(target):
                 raise InvalidArgument(
                     f"{name!r} is not defined in a module that this pool allows",
                     "name the function where it is defined, and allow that module",
                 )
-        if not callable(found):
+
+        if not callable(target):
             raise InvalidArgument(f"{name!r} is no function")
-        function: Callable[..., Any] = found
+        function: Callable[..., Any] = target
         return function
 
     def _allows(self, module: Any) -> bool:
         if not isinstance(module, str) or module.endswith("__main__"):  # importing __main__ would run a script
             return False
-        return self.everything or any(module == each or module.startswith(f"{each}.") for each in self._names)
+        return self.everything or any(module == allowed or module.startswith(f"{allowed}.") for allowed in self._names)
 
-    def _defines(self, found: Any) -> bool:
+    def _defines(self, target: Any) -> bool:
         """Return whether an object is defined in an allowed module.
 
         A class can inherit its constructor, so its bases must be allowed too, except for built-in bases.
         """
         if self.everything:
             return True
-        if not isinstance(found, type):
-            return self._allows(getattr(found, "__module__", None))
-        return self._allows(found.__module__) and all(
-            self._allows(base.__module__) or base.__module__ == "builtins" for base in found.__mro__
+        if not isinstance(target, type):
+            return self._allows(getattr(target, "__module__", None))
+        return self._allows(target.__module__) and all(
+            self._allows(base.__module__) or base.__module__ == "builtins" for base in target.__mro__
         )
 
 
@@ -117,10 +120,10 @@ def check_allowed(names: Sequence[str]) -> None:
     for name in names:
         try:
             with lone_mpi.importing():  # Finding a submodule imports its package.
-                known = name == EVERYTHING or importlib.util.find_spec(name) is not None
+                exists = name == EVERYTHING or importlib.util.find_spec(name) is not None
         except (ImportError, ValueError):
-            known = False
-        if not known:
+            exists = False
+        if not exists:
             raise InvalidArgument(
                 f"allow names the module {name!r}, which cannot be found",
                 "go to the directory in which it lies, or add that directory to PYTHONPATH",

@@ -19,8 +19,8 @@ _OWN = __name__.partition(".")[0]
 
 def import_error(module_name: str, error: BaseException) -> InvalidArgument:
     """Return a helpful error for a tasks module whose import raised `error`."""
-    if (other := other_module(module_name)) is not None:
-        return other
+    if (shadow_error := other_module(module_name)) is not None:
+        return shadow_error
     # Penstock's own errors, such as those from `@task`, already have a clear message.
     if isinstance(error, InvalidArgument):
         return InvalidArgument(f"{error.message}{place_of(error)}", error.hint)
@@ -37,18 +37,24 @@ def other_module(name: str) -> InvalidArgument | None:
     """
     path = Path(*name.split("."))
     top = name.partition(".")[0]
-    ours = next((each for each in (path.with_suffix(".py"), path / "__init__.py") if each.is_file()), None)
+    user_file = next(
+        (candidate for candidate in (path.with_suffix(".py"), path / "__init__.py") if candidate.is_file()), None
+    )
     loaded = sys.modules.get(name) or sys.modules.get(top)
-    if ours is None or loaded is None:
+    if user_file is None or loaded is None:
         return None
+
     file = getattr(loaded, "__file__", None)
     directories = getattr(loaded, "__path__", ())
-    if any(Path(each).resolve() == Path(top).resolve() for each in directories) or (file and ours.samefile(file)):
+    if any(Path(directory).resolve() == Path(top).resolve() for directory in directories) or (
+        file and user_file.samefile(file)
+    ):
         return None
-    is_pythons = file is None or (file.startswith(sysconfig.get_path("stdlib")) and "-packages" not in file)
-    whose = "Python's own module" if is_pythons else "another module"
+
+    is_stdlib = file is None or (file.startswith(sysconfig.get_path("stdlib")) and "-packages" not in file)
+    description = "Python's own module" if is_stdlib else "another module"
     return InvalidArgument(
-        f"`{loaded.__name__}` is {whose} ({file or 'built in'}), not your ./{ours}", "rename your file"
+        f"`{loaded.__name__}` is {description} ({file or 'built in'}), not your ./{user_file}", "rename your file"
     )
 
 
@@ -74,7 +80,7 @@ def missing_module_hint() -> str:
 
 def place_of(error: BaseException) -> str:
     """Return " (FILE, line N)" for the user's code in which an import failed, or "" if it failed elsewhere."""
-    frames = [each for each in traceback.walk_tb(error.__traceback__) if root_of(each[0]) not in ("importlib", _OWN)]
+    frames = [entry for entry in traceback.walk_tb(error.__traceback__) if root_of(entry[0]) not in ("importlib", _OWN)]
     return f" ({frames[-1][0].f_code.co_filename}, line {frames[-1][1]})" if frames else ""
 
 

@@ -34,6 +34,7 @@ def buffer_of(
     if len(_seen) >= SEEN_MAX:
         _seen.clear()
     _seen.add(name)
+
     if (path := _path_of(origin, reference, name)) is not None:
         return private_buffer(path, is_shared)
     fetch = partial(download, origin, reference, job, name)
@@ -67,7 +68,7 @@ def download(
     """
     connection = origin.client._connection
     id = f"{reference.user}/{name}"
-    found = sha256()
+    digest = sha256()
     if (path := _path_of(origin, reference, name)) is not None:
         write(Path(path).read_bytes())
         return
@@ -76,18 +77,18 @@ def download(
         connection.run(rows.fetch(connection, reference, name, write))
         return
 
-    def take(part: bytes) -> None:
-        found.update(part)
+    def write_part(part: bytes) -> None:
+        digest.update(part)
         write(part)
 
     try:
         size, (first,) = connection.run(parts.read_some(job.queue, job.offset, id, 0, None))
         announce(size)
-        take(first)
-        connection.run(parts.read(job.queue, job.offset, id, size, take, len(first)))
+        write_part(first)
+        connection.run(parts.read(job.queue, job.offset, id, size, write_part, len(first)))
     except NotFound as error:
         raise InvalidArgument(f"the code or data of this job is gone: {error.message}", "submit it again") from error
-    if reference.user != FILES and not found.hexdigest().startswith(name):  # The name of a file is not its hash.
+    if reference.user != FILES and not digest.hexdigest().startswith(name):  # The name of a file is not its hash.
         raise InvalidArgument("the code or data of this job does not match its digest", "submit the job again")
 
 

@@ -30,13 +30,15 @@ class LostFiles:
             return
         if (reference := reference_in(running.headers)) is None or reference.program in self._warned:
             return
+
         directories = dict[str, int]()
         files = dict[str, int]()
         self._clean = {}
-        for directory, inner, names in os.walk(self._tree):
-            inner[:] = [name for name in inner if name != "__pycache__"]
+        for directory, subdirectories, names in os.walk(self._tree):
+            subdirectories[:] = [name for name in subdirectories if name != "__pycache__"]
             directories[directory] = _changed_ns(directory)
             files |= {path: _changed_ns(path) for path in (os.path.join(directory, name) for name in names)}
+
         if len(files) > self._count or any(at_ns > self._unpacked_ns for at_ns in files.values()):
             self._warned.add(reference.program)
             running.log([

@@ -1,6 +1,6 @@
 """Confines the commands of users who are not admins, in a pool that has a node's key.
 
-`penstock up` keeps a file with the words that hide the node's secrets, and with the variables of a limited token.
+`penstock up` keeps a file with the command line that hides the node's secrets, and the variables of a limited token.
 """
 
 from __future__ import annotations
@@ -29,8 +29,8 @@ def find_confinement(path: str, job: CurrentJob, running: Running) -> Confined |
     if running.origin.read(lambda client: _is_of_admin(client, job.id)):
         return None
     with open(path, encoding="utf-8") as file:
-        words, variables = json.load(file)
-    _python, _isolated, _no_site, script, *paths, _end = words
+        argv, variables = json.load(file)
+    _python, _isolated, _no_site, script, *paths, _end = argv
     return Confined((script, paths), variables)
 
 

@@ -43,12 +43,12 @@ class ParentValues:
         self._starts = [*accumulate((count for _, _, count in self._parents), initial=0)]
         self._outcomes: dict[Job, JobOutcome] = {}
         self._values: dict[int, Any] = {}  # by the `id` of their references
-        wanted = sorted({job for reference in references for job in self._jobs(reference)})
+        needed_jobs = sorted({job for reference in references for job in self._jobs(reference)})
         try:
-            for queue, jobs in groupby(wanted, lambda job: job[0]):
+            for queue, jobs in groupby(needed_jobs, lambda job: job[0]):
                 ref = QueueRef.of_parent(queue, (headers or {}).get(PARENT_QUEUES))
-                found = origin.read(partial(_read, ref, [offset for _, offset in jobs]))
-                self._outcomes |= {(queue, outcome.offset): outcome for outcome in found}
+                outcomes = origin.read(partial(_read, ref, [offset for _, offset in jobs]))
+                self._outcomes |= {(queue, outcome.offset): outcome for outcome in outcomes}
         except (NotFound, PermissionDenied) as error:
             raise InvalidArgument(f"the pool cannot read the result of a parent: {error.message}", error.hint) from None
 
@@ -57,9 +57,9 @@ class ParentValues:
         count = 1 if reference.number is None else reference.number
         if count and not 0 <= first <= self._starts[-1] - count:
             raise InvalidArgument(f"an argument is {reference}, but the job lacks that parent", "submit the job again")
-        for place in range(first, first + count):
-            at = bisect_right(self._starts, place) - 1
-            yield self._parents[at][0], self._parents[at][1] + place - self._starts[at]
+        for position in range(first, first + count):
+            index = bisect_right(self._starts, position) - 1
+            yield self._parents[index][0], self._parents[index][1] + position - self._starts[index]
 
     def value(self, reference: ParentValue, is_rebuilt: bool = False) -> Any:
         """Return what a reference stands for. With `is_rebuilt`, the caller converts it to an annotated type."""
@@ -86,27 +86,30 @@ class ParentValues:
 
 
 def _read(queue: QueueRef, offsets: list[int], client: Any) -> list[JobOutcome]:
-    found: list[JobOutcome] = client._run(queue.tie(_outcomes(queue.name, offsets)))
-    return found
+    outcomes: list[JobOutcome] = client._run(queue.tie(_outcomes(queue.name, offsets)))
+    return outcomes
 
 
 def _outcomes(queue: str, offsets: list[int]) -> Steps[list[JobOutcome]]:
     """Read the outcomes of finished jobs. Large results stay stubs."""
     if len(offsets) <= FEW:
-        yield AllOf(requests := [Request("job_result", {"queue": queue, "offset": at}) for at in offsets])
-        return [JobOutcome.from_answer(queue, *each) for each in zip(offsets, requests, strict=True)]
+        yield AllOf(requests := [Request("job_result", {"queue": queue, "offset": offset}) for offset in offsets])
+        return [JobOutcome.from_answer(queue, *pair) for pair in zip(offsets, requests, strict=True)]
+
     reading = ArrayReading(queue, spans_of(offsets), Deadline(None))
-    found = list[JobOutcome]()
+    outcomes = list[JobOutcome]()
     reading.keeps_stubs = True
     while not reading.over:
-        found += yield from reading.more()
-    return found
+        outcomes += yield from reading.more()
+    return outcomes
 
 
 def _with_types(outcomes: list[JobOutcome]) -> Steps[None]:
     """Download the large results among the outcomes of one queue, and give the outcomes the decoders of their tasks."""
     yield from fetch_large(outcomes)
-    done = sorted((it for it in outcomes if it.status == JobStatus.DONE), key=lambda it: it.offset)
+    done = sorted(
+        (outcome for outcome in outcomes if outcome.status == JobStatus.DONE), key=lambda outcome: outcome.offset
+    )
     yield from as_parents(outcomes[0].queue, done, typed=True)
 
 
@@ -123,8 +126,8 @@ def _unpacked(is_rebuilt: bool, outcome: JobOutcome) -> Any:
 def for_function(args: Any, kwargs: Mapping[str, Any], headers: Headers, may_unpickle: bool) -> tuple[Any, Any]:
     """Return the arguments of an executor's call with the results of its parents in place of the references."""
     call = args, {name: value for name, value in kwargs.items() if name != CLASSES}
-    found: tuple[Any, Any] = replaced(call, ParentValue, _parents_of(call, headers, may_unpickle).value)
-    return found
+    filled: tuple[Any, Any] = replaced(call, ParentValue, _parents_of(call, headers, may_unpickle).value)
+    return filled
 
 
 def for_task(
@@ -132,12 +135,12 @@ def for_task(
 ) -> dict[str, Any]:
     """Return the arguments of a task that refer to its parents, with the results in place of the references."""
     parents = _parents_of(arguments, headers, False, origin)
-    found = {}
+    filled = {}
     for name, value in arguments.items():
         if contains(value, ParentValue):
             is_rebuilt = signature is not None and signature.conversion_of(name) is not None
-            found[name] = replaced(value, ParentValue, partial(parents.value, is_rebuilt=is_rebuilt))
-    return found if signature is None or not signature.converts else signature.from_plain(found, is_json=False)
+            filled[name] = replaced(value, ParentValue, partial(parents.value, is_rebuilt=is_rebuilt))
+    return filled if signature is None or not signature.converts else signature.from_plain(filled, is_json=False)
 
 
 def _parents_of(value: Any, headers: Headers, may_unpickle: bool, origin: JobOrigin | None = None) -> ParentValues:

@@ -45,7 +45,7 @@ class ProgramStates:
         self._watched_s: dict[str, float] = {}  # by the name of a function
 
     def take(
-        self, running: Running, header: str, space: Namespace, fetch: Fetch, keep: Callable[[], None]
+        self, running: Running, header: str, space: Namespace, fetch: Fetch, keep_state: Callable[[], None]
     ) -> dict[str, str] | None:
         """Take the program's values, if it has sent them. Only a process that serves this one program may call this.
 
@@ -55,26 +55,26 @@ class ProgramStates:
         self._fetch = (lambda name: _read(Path(directory, name))) if directory else fetch
         if directory and not os.path.isdir(directory):
             log.warning("this call runs without sys.argv and without its program's changes to modules and os.environ")
-        elif "values" in (described := self._description(header, lambda: self._fetch(digest))):
+        elif "values" in (description := self._description(header, lambda: self._fetch(digest))):
             self._receiver = self._receiver or Receiver(space, lambda name: self._fetch(name), directory)
-            if "seeded" in described and (described["reuses"] or is_on_ranks()):
+            if "seeded" in description and (description["reuses"] or is_on_ranks()):
                 self._draws = self._draws or Draws()
-                self._seeded = described["seeded"]
+                self._seeded = description["seeded"]
                 self._watched_s = {}
                 self._draws.begin()
-            self._receiver.take(described)
+            self._receiver.take(description)
             if self._draws is not None:
                 self._draws.note_imports()
             while self._receiver.warnings:
                 self._note(running, text := self._receiver.warnings.pop(0))
                 process_doubts[text] = None
-            keep()
+            keep_state()
         return None if self._receiver is None else self._receiver.failures
 
     def watch_draws(self, running: Running, name: str, has_initializer: bool) -> Callable[[], list[tuple[str, int]]]:
         """Return a function to call after the running call. It returns the result of `Draws.unseeded`, and may warn."""
         # A call that continues from a checkpoint may restore the state of a generator instead of seeding it.
-        draws = None if any(it.may_have_saved for it in running.metadata) else self._draws
+        draws = None if any(job.may_have_saved for job in running.metadata) else self._draws
         now_s = time.monotonic()
         if draws is None or now_s < self._watched_s.get(name, 0) + WATCH_S:
             return list
@@ -82,14 +82,14 @@ class ProgramStates:
         draws.begin()
 
         def finish() -> list[tuple[str, int]]:
-            found = [(package, when) for package, when in draws.unseeded() if when == NEVER or not has_initializer]
-            for package, when in found:
+            unseeded = [(package, when) for package, when in draws.unseeded() if when == NEVER or not has_initializer]
+            for package, when in unseeded:
                 if self._seeded.get(package, NEVER) > when:
                     self._note(running, seed_warning(name, package))
                 elif when != NEVER and is_on_ranks():
                     self._note(running, text := repetition_warning(f"the global generator of {package}"))
                     running.doubts += (text,)
-            return found
+            return unseeded
 
         return finish
 
@@ -101,16 +101,17 @@ class ProgramStates:
         """Return whether all values equal the program's. If not, warn, and keep the job's result from being reused."""
         if self._receiver is not None:
             names = self._receiver.failures
-            for name, why in [*names.items()]:
-                self._note(running, f"the workers cannot get {name} ({why}), so calls do not see what this "
+            for name, reason in [*names.items()]:
+                self._note(running, f"the workers cannot get {name} ({reason}), so calls do not see what this "
                            "program has done to it: set it in an initializer")  # fmt: skip
         else:
             names = dict.fromkeys(self._compare(running, header, fetch, may_see_libraries), "")
             if names:
-                listed = ", ".join([*names][:SHOWN_MAX]) + (" and more" if len(names) > SHOWN_MAX else "")
+                names_text = ", ".join([*names][:SHOWN_MAX]) + (" and more" if len(names) > SHOWN_MAX else "")
                 self._note(running, f"the pool on {socket.gethostname()} has other values than this program "
-                           f"for {listed}: pass them as arguments, or write Executor(state=True) if the pool's users "
-                           "may see them")  # fmt: skip
+                           f"for {names_text}: pass them as arguments, or write Executor(state=True) if the "
+                           "pool's users may see them")  # fmt: skip
+
         if names and self._described[header].get("reuses"):
             self._note(running, "results are not kept for reuse while the workers have other values")
             running.first_job()._saved.forbid_reuse()
@@ -119,11 +120,11 @@ class ProgramStates:
     def _compare(self, running: Running, header: str, fetch: Fetch, may_see_libraries: bool) -> list[str]:
         if header not in self._comparisons:
             try:
-                described = self._description(header, lambda: fetch(header)) if header.isalnum() else {}
+                description = self._description(header, lambda: fetch(header)) if header.isalnum() else {}
             except (InvalidArgument, PermissionDenied) as error:
                 self._note(running, f"the pool cannot compare its values with the program's: {error.message}")
-                described = {}
-            self._comparisons[header] = Comparison({"digests": (), "modules": (), **described}, may_see_libraries)
+                description = {}
+            self._comparisons[header] = Comparison({"digests": (), "modules": (), **description}, may_see_libraries)
         self._comparisons[header].advance()
         return self._comparisons[header].differing
 

@@ -86,6 +86,7 @@ class Programs:
         header = running.headers.get(BUNDLE) if running is not None and self.is_pool else None
         if running is None or type(header) is not str or header in self._met:
             return
+
         if len(self._met) >= MET_MAX:
             self._met.clear()
         self._met.add(header)
@@ -127,10 +128,15 @@ class Programs:
             return
         from ...capture.code.surroundings import library_versions
 
-        self._modules, ours = len(sys.modules), library_versions()
-        for name in sorted(self._libraries.keys() & ours.keys()):
-            if (theirs := self._libraries.pop(name)) != ours[name]:
-                running.log([f"{NOTE}the program has {name} {theirs}, but {_this_pool()} has {name} {ours[name]}"])
+        self._modules, pool_versions = len(sys.modules), library_versions()
+        for name in sorted(self._libraries.keys() & pool_versions.keys()):
+            if (program_version := self._libraries.pop(name)) != pool_versions[name]:
+                running.log(
+                    [
+                        f"{NOTE}the program has {name} {program_version}, "
+                        f"but {_this_pool()} has {name} {pool_versions[name]}"
+                    ]
+                )
 
     def load(self, function: Sequence[Any], arguments: Sequence[Any], namespace: str) -> tuple[Any, Any, Any]:
         """Unpickle an executor call, and return (function, args, kwargs).
@@ -142,16 +148,19 @@ class Programs:
         space = self._namespace(namespace)
         self.latest = namespace
         fetch = partial(self._fetch, running)
+
         header = running.headers.get(BUNDLE)
         state = running.headers.get(STATE)
         if state != self._state and type(state) is str and self.entered is not None and self.entered.bundle.only_for:
             self._failures = self._states.take(running, state, space, fetch, self.entered.keep_state)
             self._state = state
+
         if type(header) is str:
             if header not in self._started:
                 self._started[header] = self._initialize(running, space, fetch)
             if (error := self._started[header]) is not None:
                 raise InitializerFailed(f"the initializer has raised {type(error).__name__}: {error}") from error
+
         args, kwargs = space.load(arguments, fetch)
         return space.load(function, fetch), args, kwargs
 
@@ -167,6 +176,7 @@ class Programs:
                     space.module.__spec__ = None
             if len(self._namespaces) >= NAMESPACES_MAX:
                 del self._namespaces[next(iter(self._namespaces))]
+
         self._namespaces[name] = space
         if self.entered is not None:
             sys.modules["__main__"] = space.module
@@ -182,6 +192,7 @@ class Programs:
             if len(self._started) >= MET_MAX:
                 self._started.clear()
             return None
+
         initializer = self.initializer = space.load(values.unpack(packed), fetch)
         try:
             with self._states.initializing():
@@ -216,22 +227,23 @@ def _compare_files(running: Running, reference: Reference, module: str) -> None:
     from ...capture.code.bundle import digest_of
 
     try:
-        theirs = _bundle_of(running, reference).modules
+        program_modules = _bundle_of(running, reference).modules
     except (InvalidArgument, PermissionDenied) as error:
         running.log([f"{NOTE}{_this_pool()} runs its own files, and cannot compare them with the program's: {error}"])
         return
+
     top = module.partition(".")[0]
-    ours = modules.reachable({}, [module], also=top if top in theirs else "")
+    pool_modules = modules.reachable({}, [module], also=top if top in program_modules else "")
     names = [
         name
-        for name in sorted(ours.keys() & theirs.keys())
-        if theirs[name].text not in (ours[name].text, digest_of(ours[name].text).encode())
+        for name in sorted(pool_modules.keys() & program_modules.keys())
+        if program_modules[name].text not in (pool_modules[name].text, digest_of(pool_modules[name].text).encode())
     ]
     if names:
-        listed = ", ".join(names[:SHOWN_MAX]) + (" and others" if len(names) > SHOWN_MAX else "")
+        names_text = ", ".join(names[:SHOWN_MAX]) + (" and others" if len(names) > SHOWN_MAX else "")
         running.log([
-            f"{NOTE}{_this_pool()} runs another version of {listed} than this program has: restart the pool with the "
-            "same files, or with --allow '*', so that it runs the program's code"
+            f"{NOTE}{_this_pool()} runs another version of {names_text} than this program has: restart the "
+            "pool with the same files, or with --allow '*', so that it runs the program's code"
         ])  # fmt: skip
 
 

@@ -111,16 +111,16 @@ class Converter:
 
     # -- rebuilding ----------------------------------------------------------------------------------------------------
 
-    def rebuild(self, plain: Any, where: str, reading: Reading) -> Any:
-        """Convert `plain` to the annotated type. `where` names the value in errors. Raises InvalidArgument."""
+    def rebuild(self, plain: Any, label: str, reading: Reading) -> Any:
+        """Convert `plain` to the annotated type. `label` names the value in errors. Raises InvalidArgument."""
         try:
-            return self._rebuild(plain, where, reading)
+            return self._rebuild(plain, label, reading)
         except (TypeError, ValueError, ArithmeticError) as error:
-            raise self.describe_mismatch(plain, where, error) from None
+            raise self.describe_mismatch(plain, label, error) from None
 
-    def _rebuild(self, plain: Any, where: str, reading: Reading) -> Any:
+    def _rebuild(self, plain: Any, label: str, reading: Reading) -> Any:
         if self.check is not None and not self.check(plain):
-            raise self.describe_mismatch(plain, where)
+            raise self.describe_mismatch(plain, label)
         if reading.is_event and self._is_unchecked_class and not isinstance(plain, self.cls):
             raise TypeError("JSON cannot be converted to this class")
         return plain
@@ -129,7 +129,7 @@ class Converter:
     def _is_unchecked_class(self) -> bool:
         return isinstance(self.cls, type) and self.cls is not Any and check_of(self.cls) is None
 
-    def describe_mismatch(self, plain: Any, where: str, cause: Exception | None = None) -> InvalidArgument:
+    def describe_mismatch(self, plain: Any, label: str, cause: Exception | None = None) -> InvalidArgument:
         """Return the error for a value that does not fit the annotation."""
         reason = ""
         if cause is not None and hasattr(cause, "errors"):  # a pydantic ValidationError
@@ -137,7 +137,7 @@ class Converter:
         elif cause is not None and not isinstance(cause, ArithmeticError):  # the errors of `Decimal` explain nothing
             reason = str(cause)
         explanation = f" ({reason})" if reason else ""
-        return InvalidArgument(f"{where} is {shown(plain)}{explanation}", f"give {words_of(self.annotation)}")
+        return InvalidArgument(f"{label} is {shown(plain)}{explanation}", f"give {words_of(self.annotation)}")
 
     def restore(self, plain: Any, classes: Container[str]) -> Any:
         """Give the parts of a value these lost classes back. Nothing else is converted, and nothing is checked."""
@@ -184,6 +184,7 @@ class Converter:
             names.add(self.lost_class)
         elif self.can_restore(value):
             names.add(PLAIN_FORM + self.lost_class)
+
         if self._has_part_with_lost_class:
             for converter, part in self.list_parts(value):
                 if converter.names_lost_class:
@@ -235,15 +236,15 @@ class NewerForm(Converter):
     def is_requested(self, reading: Reading) -> bool:
         return reading.is_json or NEWER_FORMS in reading.classes
 
-    def rebuild(self, plain: Any, where: str, reading: Reading) -> Any:
+    def rebuild(self, plain: Any, label: str, reading: Reading) -> Any:
         if reading.is_event:
-            return self.converter.rebuild(plain, where, reading)
+            return self.converter.rebuild(plain, label, reading)
         if self.is_requested(reading):
             try:
-                return self.converter.rebuild(plain, where, reading)
+                return self.converter.rebuild(plain, label, reading)
             except InvalidArgument:
                 pass  # The value stays as it was in those releases.
-        return self.restore(self._fallback.rebuild(plain, where, reading), reading.classes)
+        return self.restore(self._fallback.rebuild(plain, label, reading), reading.classes)
 
     def restore(self, plain: Any, classes: Container[str]) -> Any:
         return self.converter.restore(plain, classes) if classes and self.names_lost_class else plain

@@ -29,19 +29,19 @@ class ItemsConverter(Converter):
     def _item(self) -> Converter:
         return self.arguments[0] if self.arguments else self._analyse(Any)
 
-    def _rebuild(self, plain: Any, where: str, reading: Reading) -> Any:
+    def _rebuild(self, plain: Any, label: str, reading: Reading) -> Any:
         if not isinstance(plain, COLLECTIONS):
-            return super()._rebuild(plain, where, reading)
-        items = self._rebuild_items(plain, where, reading)
+            return super()._rebuild(plain, label, reading)
+        items = self._rebuild_items(plain, label, reading)
         if self.cls in COLLECTIONS:
             return self.cls(items)
         return set(items) if self.cls in SETS else _get_base(plain)(items)
 
-    def _rebuild_items(self, plain: Any, where: str, reading: Reading) -> Iterable[Any]:
+    def _rebuild_items(self, plain: Any, label: str, reading: Reading) -> Iterable[Any]:
         converter = self._item
         if converter.kept_types.issuperset(map(type, plain)):
             return typing.cast(Iterable[Any], plain)
-        return [converter.rebuild(item, f"{where}[{index}]", reading) for index, item in enumerate(plain)]
+        return [converter.rebuild(item, f"{label}[{index}]", reading) for index, item in enumerate(plain)]
 
     def has_shape(self, value: Any) -> bool:
         return super().has_shape(value) or (self.check is None and isinstance(value, COLLECTIONS))
@@ -64,11 +64,11 @@ class ItemsConverter(Converter):
 class FixedTupleConverter(ItemsConverter):
     """Converts a tuple with one annotation for each item."""
 
-    def _rebuild_items(self, plain: Any, where: str, reading: Reading) -> Iterable[Any]:
+    def _rebuild_items(self, plain: Any, label: str, reading: Reading) -> Iterable[Any]:
         if len(plain) != len(self.arguments):
-            raise self.describe_mismatch(plain, where)
+            raise self.describe_mismatch(plain, label)
         parts = enumerate(zip(self.arguments, plain, strict=True))
-        return [converter.rebuild(item, f"{where}[{index}]", reading) for index, (converter, item) in parts]
+        return [converter.rebuild(item, f"{label}[{index}]", reading) for index, (converter, item) in parts]
 
     def list_parts(self, value: Any) -> Iterable[Part]:
         has_shape = isinstance(value, list | tuple) and len(value) == len(self.arguments)
@@ -90,22 +90,22 @@ class MappingConverter(Converter):
     def _item(self) -> Converter:
         return self.arguments[1] if len(self.arguments) > 1 else self._analyse(Any)
 
-    def _rebuild(self, plain: Any, where: str, reading: Reading) -> Any:
+    def _rebuild(self, plain: Any, label: str, reading: Reading) -> Any:
         if not isinstance(plain, dict):
-            return super()._rebuild(plain, where, reading)
+            return super()._rebuild(plain, label, reading)
         key_types = self._key.kept_types
         item_types = self._item.kept_types
         rebuilt = {}
         for plain_key, item in plain.items():
             key = plain_key
             if type(key) not in key_types:
-                key = self._rebuild_key(key, f"a key of {where}", reading)
+                key = self._rebuild_key(key, f"a key of {label}", reading)
             if type(item) not in item_types:
-                item = self._item.rebuild(item, f"{where}[{plain_key!r}]", reading)
+                item = self._item.rebuild(item, f"{label}[{plain_key!r}]", reading)
             rebuilt[key] = item
         return rebuilt
 
-    def _rebuild_key(self, key: Any, where: str, reading: Reading) -> Any:
+    def _rebuild_key(self, key: Any, label: str, reading: Reading) -> Any:
         """Rebuild a key. JSON has only strings as keys, also for numbers and the numbers of enums."""
         if reading.is_json and isinstance(key, str) and self._key.annotation is int:
             key = int(key)
@@ -113,11 +113,11 @@ class MappingConverter(Converter):
             with suppress(ValueError):  # A duration may also be written as "10m".
                 key = float(key)
         try:
-            return self._key.rebuild(key, where, reading)
+            return self._key.rebuild(key, label, reading)
         except InvalidArgument:
             if reading.is_event:
                 with suppress(json.JSONDecodeError):
-                    return self._key.rebuild(json.loads(key), where, reading)
+                    return self._key.rebuild(json.loads(key), label, reading)
             raise
 
     def has_shape(self, value: Any) -> bool:
@@ -150,14 +150,14 @@ class DictSubclassConverter(MappingConverter):
         super().__init__(annotation, analyse)
         self.lost_class = self.cls.__name__
 
-    def _rebuild(self, plain: Any, where: str, reading: Reading) -> Any:
+    def _rebuild(self, plain: Any, label: str, reading: Reading) -> Any:
         if reading.is_event:
             if not isinstance(plain, dict):
-                raise self.describe_mismatch(plain, where)
-            return self.cls(super()._rebuild(plain, where, reading))
+                raise self.describe_mismatch(plain, label)
+            return self.cls(super()._rebuild(plain, label, reading))
         if self.lost_class in reading.classes and self.can_restore(plain):
             with suppress(InvalidArgument):  # The items have never been checked, so they must not be refused.
-                return self.cls(super()._rebuild(plain, where, reading))
+                return self.cls(super()._rebuild(plain, label, reading))
         return self.restore(plain, reading.classes) if reading.classes else plain
 
     def has_shape(self, value: Any) -> bool:

@@ -59,18 +59,18 @@ class RecordConverter(Converter):
         return self.fields.get(name) or self._analyse(Any)
 
     def _rebuild_fields(
-        self, plain: Any, where: str, reading: Reading, nullable: Container[str] = ()
+        self, plain: Any, label: str, reading: Reading, nullable: Container[str] = ()
     ) -> dict[str, Any]:
         """Rebuild the values of a dictionary. The `nullable` fields may be None, whatever their annotations say."""
         if not isinstance(plain, dict):
-            raise self.describe_mismatch(plain, where)
+            raise self.describe_mismatch(plain, label)
         fields = self.fields
         values = dict(plain)
         for name, item in plain.items():
             converter = fields.get(name)
             if converter is None or type(item) in converter.kept_types or (item is None and name in nullable):
                 continue
-            values[name] = converter.rebuild(item, f"{where}.{name}", reading)
+            values[name] = converter.rebuild(item, f"{label}.{name}", reading)
         return values
 
 
@@ -84,10 +84,10 @@ class TypedDictConverter(RecordConverter):
             return False
         return all(field.has_shape(item) for field, item in self.list_parts(value) if field.cls is typing.Literal)
 
-    def _rebuild(self, plain: Any, where: str, reading: Reading) -> Any:
-        values = self._rebuild_fields(plain, where, reading)
+    def _rebuild(self, plain: Any, label: str, reading: Reading) -> Any:
+        values = self._rebuild_fields(plain, label, reading)
         if missing := self._required_keys - values.keys():
-            raise InvalidArgument(f"{where} needs the key {min(missing)!r}", f"give {words_of(self.annotation)}")
+            raise InvalidArgument(f"{label} needs the key {min(missing)!r}", f"give {words_of(self.annotation)}")
         return self.cls(**values)
 
     def list_parts(self, value: Any) -> Iterable[Part]:
@@ -109,10 +109,10 @@ class NamedTupleConverter(RecordConverter):
         super().__init__(annotation, analyse)
         self.lost_class = self.cls.__name__
 
-    def _rebuild(self, plain: Any, where: str, reading: Reading) -> Any:
+    def _rebuild(self, plain: Any, label: str, reading: Reading) -> Any:
         if isinstance(plain, list | tuple) and len(plain) <= len(self.cls._fields):
             plain = dict(zip(self.cls._fields, plain, strict=False))
-        return self.cls(**self._rebuild_fields(plain, where, reading))
+        return self.cls(**self._rebuild_fields(plain, label, reading))
 
     def has_shape(self, value: Any) -> bool:
         if not isinstance(value, list | tuple):
@@ -152,12 +152,12 @@ class DataclassConverter(RecordConverter):
         self._nullable = {name for name, field in self._declared.items() if field.default is None}
         self._without_init = [name for name, field in self._declared.items() if not field.init]
 
-    def _rebuild(self, plain: Any, where: str, reading: Reading) -> Any:
+    def _rebuild(self, plain: Any, label: str, reading: Reading) -> Any:
         if type(plain) is self.cls:
             return plain
         if isinstance(plain, dict) and not (plain.keys() == self._declared.keys() and self._is_resolved):
-            plain = self._select_fields(plain, where) if reading.is_event else self._refuse_unknown(plain, where)
-        values = self._rebuild_fields(plain, where, reading, self._nullable)
+            plain = self._select_fields(plain, label) if reading.is_event else self._refuse_unknown(plain, label)
+        values = self._rebuild_fields(plain, label, reading, self._nullable)
         if self._only_stores_fields:
             return self.cls(**values)
 
@@ -168,21 +168,21 @@ class DataclassConverter(RecordConverter):
                 object.__setattr__(record, name, item)
         return record
 
-    def _refuse_unknown(self, plain: dict[str, Any], where: str) -> dict[str, Any]:
+    def _refuse_unknown(self, plain: dict[str, Any], label: str) -> dict[str, Any]:
         if self._declared and (unknown := plain.keys() - self._declared.keys()):
             hint = f"its fields are {', '.join(self._declared)}"
-            raise InvalidArgument(f"{where} has no field {min(map(repr, unknown))}", hint)
+            raise InvalidArgument(f"{label} has no field {min(map(repr, unknown))}", hint)
         return plain
 
-    def _select_fields(self, plain: dict[str, Any], where: str) -> dict[str, Any]:
+    def _select_fields(self, plain: dict[str, Any], label: str) -> dict[str, Any]:
         """Return the known fields of an event. The others are ignored, so that senders can add some."""
         for name, field in self._declared.items():
             if name in plain and name not in self.hints:
                 hint = "define or import that class at the top of the module, outside `if TYPE_CHECKING`"
-                raise InvalidArgument(f"the type {field.type!r} of {where}.{name} cannot be found", hint)
+                raise InvalidArgument(f"the type {field.type!r} of {label}.{name} cannot be found", hint)
             has_default = field.default is not field.default_factory  # Otherwise both are MISSING.
             if name not in plain and field.init and not has_default:
-                raise InvalidArgument(f"{where} lacks the field {name!r} of {self.cls.__name__}")
+                raise InvalidArgument(f"{label} lacks the field {name!r} of {self.cls.__name__}")
         return {name: plain[name] for name in self._declared if name in plain}
 
     @cached_property
@@ -196,11 +196,15 @@ class DataclassConverter(RecordConverter):
         code = getattr(cls.__init__, "__code__", None)
         if code is None or not code.co_filename.startswith("<string"):  # `dataclass` compiles it from a string.
             return False
+
         parameters = code.co_varnames[1 : code.co_argcount + code.co_kwonlyargcount]
         is_generated = code.co_qualname.startswith("__create_fn__") and set(parameters) == self._declared.keys()
         sets_plainly = cls.__setattr__ is object.__setattr__ or cls.__dataclass_params__.frozen
         attributes = [vars(base).get(name) for base in cls.__mro__ for name in self._declared]
-        has_setter = any(hasattr(type(it), "__set__") and type(it) is not MemberDescriptorType for it in attributes)
+        has_setter = any(
+            hasattr(type(attribute), "__set__") and type(attribute) is not MemberDescriptorType
+            for attribute in attributes
+        )
         has_hook = hasattr(cls, "__post_init__") or cls.__new__ is not object.__new__
         return is_generated and sets_plainly and not has_setter and not has_hook and type(cls).__call__ is type.__call__
 

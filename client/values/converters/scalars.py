@@ -37,10 +37,10 @@ class LiteralConverter(Converter):
     def is_plain_enum(self) -> bool:
         return self.converts
 
-    def _rebuild(self, plain: Any, where: str, reading: Reading) -> Any:
+    def _rebuild(self, plain: Any, label: str, reading: Reading) -> Any:
         equal = [pair for pair in self._options if pair[0] is plain or pair[1] == plain]
         if not equal:
-            raise self.describe_mismatch(plain, where)
+            raise self.describe_mismatch(plain, label)
         # The option of the same type comes first, because 1 and True are equal.
         return next((option for option, plain_option in equal if type(plain_option) is type(plain)), equal[0][0])
 
@@ -74,7 +74,7 @@ class EnumConverter(ClassConverter):
     def has_shape(self, value: Any) -> bool:
         return True
 
-    def _rebuild(self, plain: Any, where: str, reading: Reading) -> Any:
+    def _rebuild(self, plain: Any, label: str, reading: Reading) -> Any:
         return self.cls(tuple(plain) if isinstance(plain, list) else plain)
 
     def arrives_unchanged(self, value: Any) -> bool:
@@ -87,7 +87,7 @@ class ModelConverter(ClassConverter):
     def has_shape(self, value: Any) -> bool:
         return True
 
-    def _rebuild(self, plain: Any, where: str, reading: Reading) -> Any:
+    def _rebuild(self, plain: Any, label: str, reading: Reading) -> Any:
         if type(plain) is self.cls:
             return plain
         if reading.is_event:
@@ -101,12 +101,12 @@ class ModelConverter(ClassConverter):
 class TextConverter(ClassConverter):
     """Converts strings to UUIDs and paths."""
 
-    def _rebuild(self, plain: Any, where: str, reading: Reading) -> Any:
+    def _rebuild(self, plain: Any, label: str, reading: Reading) -> Any:
         if type(plain) is str:
             return Path(plain) if self.cls is os.PathLike else self.cls(plain)
         is_checked = reading.is_json or self.cls is not os.PathLike
         if is_checked and not isinstance(plain, self.cls):
-            raise self.describe_mismatch(plain, where)
+            raise self.describe_mismatch(plain, label)
         return plain
 
     def arrives_unchanged(self, value: Any) -> bool:
@@ -114,16 +114,16 @@ class TextConverter(ClassConverter):
 
 
 class DecimalConverter(TextConverter):
-    def _rebuild(self, plain: Any, where: str, reading: Reading) -> Any:
+    def _rebuild(self, plain: Any, label: str, reading: Reading) -> Any:
         if type(plain) is float and (abs(plain) >= 1e15 or len(Decimal(str(plain)).as_tuple().digits) > 15):
-            _warn_of_float(where.partition("[")[0], int(monotonic()))
-        return super()._rebuild(str(plain) if type(plain) in (int, float) else plain, where, reading)
+            _warn_of_float(label.partition("[")[0], int(monotonic()))
+        return super()._rebuild(str(plain) if type(plain) in (int, float) else plain, label, reading)
 
 
 @lru_cache
-def _warn_of_float(where: str, second: int) -> None:
+def _warn_of_float(label: str, second: int) -> None:
     """Log the warning at most once a second, because a whole array may have such numbers."""
-    log.warning('%s was read as a float, which may have lost digits: give it as a string, such as "1.10"', where)
+    log.warning('%s was read as a float, which may have lost digits: give it as a string, such as "1.10"', label)
 
 
 class TimeConverter(ClassConverter):
@@ -135,15 +135,15 @@ class TimeConverter(ClassConverter):
     def has_shape(self, value: Any) -> bool:
         return isinstance(value, (str, self.cls)) or (self.cls is timedelta and isinstance(value, int | float))
 
-    def _rebuild(self, plain: Any, where: str, reading: Reading) -> Any:
+    def _rebuild(self, plain: Any, label: str, reading: Reading) -> Any:
         if self.cls is timedelta and type(plain) in (int, float) and reading.is_event:
             return timedelta(seconds=plain)
         if self.cls is timedelta and type(plain) in (str, int, float):
-            return timedelta(milliseconds=duration_ms(plain, where))
+            return timedelta(milliseconds=duration_ms(plain, label))
         if type(plain) is str:
             return self.cls.fromisoformat(plain)
         if (reading.is_json or reading.checks_times) and not isinstance(plain, self.cls):
-            raise self.describe_mismatch(plain, where)
+            raise self.describe_mismatch(plain, label)
         return plain
 
     def arrives_unchanged(self, value: Any) -> bool:
@@ -155,10 +155,10 @@ class TimeConverter(ClassConverter):
 class PandasTimeConverter(ClassConverter):
     """Converts Python's times to `Timestamp` and `Timedelta`."""
 
-    def _rebuild(self, plain: Any, where: str, reading: Reading) -> Any:
+    def _rebuild(self, plain: Any, label: str, reading: Reading) -> Any:
         if reading.is_event:
             base = datetime if issubclass(self.cls, datetime) else timedelta
-            plain = self._analyse(base).rebuild(plain, where, reading)
+            plain = self._analyse(base).rebuild(plain, label, reading)
         return self.cls(plain) if isinstance(plain, datetime | timedelta) else plain
 
     def is_left_plain(self, value: Any) -> bool:

@@ -47,14 +47,14 @@ class UnionConverter(Converter):
     def _records(self) -> list[Converter]:
         return [member for member in self.arguments if isinstance(member, DataclassConverter | ModelConverter)]
 
-    def rebuild(self, plain: Any, where: str, reading: Reading) -> Any:
+    def rebuild(self, plain: Any, label: str, reading: Reading) -> Any:
         if type(plain) in self.kept_types:
             return plain
         if reading.is_event and len(self._records) > 1 and isinstance(plain, dict):
-            return self._choose_record(plain, where, reading)
+            return self._choose_record(plain, label, reading)
         if self.is_choice and not (reading.is_json or reading.checks_times):
             with suppress(InvalidArgument):  # A wrong value for a time has always been let through, so try again.
-                return self.rebuild(plain, where, reading._replace(checks_times=True))
+                return self.rebuild(plain, label, reading._replace(checks_times=True))
 
         restoring = self._find_restoring(plain, reading.classes) if reading.classes else []
         # A converted result may also have been a dataclass, and a wrong choice would be worse than a plain value.
@@ -66,11 +66,11 @@ class UnionConverter(Converter):
         errors = {}
         for member in (*restoring, *self._list_candidates(plain, reading)):
             try:
-                return member.rebuild(plain, where, reading)
+                return member.rebuild(plain, label, reading)
             except InvalidArgument as error:
                 if member.cls is not NoneType:
                     errors[member] = error
-        raise errors.popitem()[1] if len(errors) == 1 else self.describe_mismatch(plain, where)
+        raise errors.popitem()[1] if len(errors) == 1 else self.describe_mismatch(plain, label)
 
     def _list_candidates(self, plain: Any, reading: Reading) -> Iterator[Converter]:
         """Yield the members to try. A member that might take the value of another member comes last."""
@@ -93,22 +93,25 @@ class UnionConverter(Converter):
             # A job's header would have named the class. An event with the fields of a record is that record.
             has_rival = bool(self._records) or any(other.cls is dict for other in self.arguments)
             return not reading.is_event or has_rival or not member.has_shape(plain)
+
         is_written_for_task = reading.is_json and not reading.is_event
         if member.cls is timedelta and type(plain) is str and not is_written_for_task:  # Python sends it as a number.
             return True
+
         if member.cls in COLLECTIONS and type(plain) in COLLECTIONS and member.cls is not type(plain):
             return any(other.cls is type(plain) for other in self.arguments) or not member.has_shape(plain)
+
         refuses_by_itself = member.check is not None and bool(member.arguments)
         return not refuses_by_itself and not member.has_shape(plain)
 
-    def _choose_record(self, plain: dict[str, Any], where: str, reading: Reading) -> Any:
+    def _choose_record(self, plain: dict[str, Any], label: str, reading: Reading) -> Any:
         """Rebuild an event as the class that has all its fields, or else as the class with its tag. Never guess."""
         fitting = []
         tagged = []
         reasons = []
         for member in self._records:
             try:
-                record = member.rebuild(plain, where, reading)
+                record = member.rebuild(plain, label, reading)
             except InvalidArgument as error:
                 reasons.append(f"as {words_of(member.annotation)}, {error}")
                 continue
@@ -125,8 +128,8 @@ class UnionConverter(Converter):
         best = [record for record in fitting if len(fields_of(record)) == len(plain)] or fitting or tagged
         if len(best) > 1:
             names = " and ".join(type(record).__name__ for record in best)
-            raise InvalidArgument(f"{where} fits {names}", 'give each class a field such as `kind: Literal["paid"]`')
-        return best[0] if best else self._read_as_dictionary(plain, where, reading, reasons)
+            raise InvalidArgument(f"{label} fits {names}", 'give each class a field such as `kind: Literal["paid"]`')
+        return best[0] if best else self._read_as_dictionary(plain, label, reading, reasons)
 
     def _has_tag(self, member: Converter, names: Iterable[str]) -> bool:
         record = member if isinstance(member, RecordConverter) else self._model_records[member]
@@ -137,17 +140,17 @@ class UnionConverter(Converter):
         """The descriptions of the models' fields."""
         return {member: RecordConverter(member.annotation, self._analyse) for member in self._records}
 
-    def _read_as_dictionary(self, plain: dict[str, Any], where: str, reading: Reading, reasons: list[str]) -> Any:
+    def _read_as_dictionary(self, plain: dict[str, Any], label: str, reading: Reading, reasons: list[str]) -> Any:
         """Rebuild an event that fits none of the classes with another member of the union."""
         for member in self._members:
             if member not in self._records and member.annotation is not Any:
                 try:
-                    return member.rebuild(plain, where, reading)
+                    return member.rebuild(plain, label, reading)
                 except InvalidArgument:
                     continue
         if any(member.cls is dict for member in self.arguments):
             return plain
-        raise InvalidArgument(f"{where} fits no class: {'; '.join(reasons)}")
+        raise InvalidArgument(f"{label} fits no class: {'; '.join(reasons)}")
 
     # -- lost classes --------------------------------------------------------------------------------------------------
 
@@ -160,6 +163,7 @@ class UnionConverter(Converter):
     def restore(self, plain: Any, classes: Container[str]) -> Any:
         if restoring := self._find_restoring(plain, classes):
             return restoring[0].restore(plain, classes) if len(restoring) == 1 else plain
+
         # The class may be further inside, as in `list[Point] | None`.
         members = [member for member in self._find_shaped(plain) if member.names_lost_class and not member.converts]
         if len(members) == 1:
