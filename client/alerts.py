@@ -72,23 +72,25 @@ def may_wait(cluster: ClusterInfo, member: MemberInfo) -> bool:
 
 
 def of_cluster(cluster: ClusterInfo) -> list[Alert]:
-    found = []
-    look = "penstock node list"
+    alerts = []
+    command = "penstock node list"
     if cluster.primary is None:
-        found.append(Alert(CLUSTER, "No primary", "no change can be confirmed", True, look))
+        alerts.append(Alert(CLUSTER, "No primary", "no change can be confirmed", True, command))
+
     for member in cluster.members:
         name = f"Node {name_node(member)}"
         if may_wait(cluster, member):
-            found.append(Alert(CLUSTER, name, WAITS, False, look))
+            alerts.append(Alert(CLUSTER, name, WAITS, False, command))
         elif not cluster.answers(member):
-            heard = "" if member.heard_ms is None else f" for {age_text(member.heard_ms / 1000)}"
-            found.append(Alert(CLUSTER, name, f"down{heard}", True, look))
+            duration = "" if member.heard_ms is None else f" for {age_text(member.heard_ms / 1000)}"
+            alerts.append(Alert(CLUSTER, name, f"down{duration}", True, command))
         elif member.room_bytes is not None and member.room_bytes < LOW_ROOM:
-            room = size_text(member.room_bytes)
-            found.append(Alert(CLUSTER, name, f"only {room} left for messages", True, "penstock cluster status"))
+            free_space = size_text(member.room_bytes)
+            alerts.append(Alert(CLUSTER, name, f"only {free_space} left for messages", True, "penstock cluster status"))
+
     if risk := risk_of(cluster):
-        found.append(Alert(CLUSTER, "Cluster", risk, True, "penstock cluster status"))
-    return found
+        alerts.append(Alert(CLUSTER, "Cluster", risk, True, "penstock cluster status"))
+    return alerts
 
 
 def risk_of(cluster: ClusterInfo) -> str:
@@ -100,11 +102,13 @@ def risk_of(cluster: ClusterInfo) -> str:
     is_single = len(cluster.members) == 1 and cluster.members[0].listen is None
     if cluster.primary is None or is_single or cluster.majority.spare > 0:
         return ""
+
     missing = [member for member in voters if not cluster.answers(member)]
     if missing:
-        why = f"{len(voters) - len(missing)} of {len(voters)} nodes with a vote answer"
+        reason = f"{len(voters) - len(missing)} of {len(voters)} nodes with a vote answer"
     else:
-        why = f"only {_nodes(voters)} {'has' if len(voters) == 1 else 'have'} a vote"
+        reason = f"only {_nodes(voters)} {'has' if len(voters) == 1 else 'have'} a vote"
+
     learners = [member for member in cluster.members if not member.voter]
     silent = [member for member in learners if not cluster.answers(member)]
     if any(may_wait(cluster, member) for member in silent):
@@ -119,7 +123,7 @@ def risk_of(cluster: ClusterInfo) -> str:
         remedy = f"start {_nodes(missing)}, or replace {'it' if len(missing) == 1 else 'them'}"
     else:
         remedy = "add a node"
-    return f"one more loss stops it: {why}; {remedy}"
+    return f"one more loss stops it: {reason}; {remedy}"
 
 
 def _nodes(members: Sequence[MemberInfo]) -> str:
@@ -130,11 +134,15 @@ def _nodes(members: Sequence[MemberInfo]) -> str:
 def of_queues(rows: Iterable[QueueCounts], stuck: Container[str] = ()) -> list[Alert]:
     """Return alerts for queues and topics. Alerts about dead jobs come first, and then the longest waits.
 
-    `stuck` names those that get an alert whatever their counts are. `explained` adds the reason.
+    `stuck` names those that get an alert whatever their counts are. `add_cause` adds the reason.
     """
-    found = [it for it in rows if it.dead or is_late(it) or (it.paused and it.ready) or it.name in stuck]
-    found.sort(key=lambda it: (not it.dead, -(it.oldest_s or 0), it.name))
-    return [Alert(it.kind, it.name, _words(it), it.dead > 0, _command(it)) for it in found]
+    troubled = [
+        counts
+        for counts in rows
+        if counts.dead or is_late(counts) or (counts.paused and counts.ready) or counts.name in stuck
+    ]
+    troubled.sort(key=lambda counts: (not counts.dead, -(counts.oldest_s or 0), counts.name))
+    return [Alert(counts.kind, counts.name, _words(counts), counts.dead > 0, _command(counts)) for counts in troubled]
 
 
 def of_schedules(stopped: Iterable[str]) -> list[Alert]:
@@ -150,7 +158,7 @@ def of_pools(pools: Iterable[PoolInfo]) -> list[Alert]:
     return [
         Alert(POOL, f"Host {host}", f"keeps failing jobs of {queue}, while other hosts complete them", True,
               f"penstock events job.failed job.dead --about {queue} --after earliest")
-        for host, queue in sorted({(it.host, queue) for it in pools for queue in it.failing})
+        for host, queue in sorted({(pool.host, queue) for pool in pools for queue in pool.failing})
     ]  # fmt: skip
 
 
@@ -166,11 +174,11 @@ def of_handlers(pools: Iterable[PoolInfo]) -> list[Alert]:
 
 def of_clients(clients: Iterable[ClientInfo]) -> list[Alert]:
     """Return alerts for clients that hold so many messages that other consumers may starve, worst first."""
-    found = sorted((each for each in clients if each.leased >= MANY_LEASED), key=lambda each: -each.leased)
+    hoarders = sorted((client for client in clients if client.leased >= MANY_LEASED), key=lambda client: -client.leased)
     return [
-        Alert(CLIENT, f"Client {each.name}", f"has leased {count_text(each.leased)} messages", False,
-                f"penstock client kick {each.id}")
-        for each in found
+        Alert(CLIENT, f"Client {client.name}", f"has leased {count_text(client.leased)} messages", False,
+                f"penstock client kick {client.id}")
+        for client in hoarders
     ]  # fmt: skip
 
 
@@ -180,8 +188,8 @@ def filled(alert: Alert, newest: Sequence[JobRow]) -> Alert:
     The alert is unchanged if no single client submitted most of them.
     """
     counts = Counter(job.submitter for job in newest if job.submitter)
-    ((who, count),) = counts.most_common(1) or ((None, 0),)
-    return alert if count <= MOST * len(newest) else alert._replace(text=f"{alert.text}, mostly by {who}")
+    ((submitter, count),) = counts.most_common(1) or ((None, 0),)
+    return alert if count <= MOST * len(newest) else alert._replace(text=f"{alert.text}, mostly by {submitter}")
 
 
 def is_full(info: QueueInfo | TopicInfo) -> bool:
@@ -198,35 +206,46 @@ def explained(alert: Alert, info: QueueInfo | TopicInfo, pools: Sequence[PoolInf
         alert = alert._replace(text=f"{alert.text}, full")
     if info.blocking_key is not None:
         alert = alert._replace(text=f"{alert.text}, the key {info.blocking_key!r} holds up all other keys")
+
     if info.kind != QUEUE or not info.ready or info.paused:
         return alert
     if info.consumers == 0:
         return alert._replace(text=f"{alert.text}, no consumer")
-    serving = [pool for pool in pools if info.name in pool.queues]
-    working = [pool for pool in serving if pool.drain not in ("draining", "drained")]
-    if serving and not working:
+
+    queue_pools = [pool for pool in pools if info.name in pool.queues]
+    active_pools = [pool for pool in queue_pools if pool.drain not in ("draining", "drained")]
+    if queue_pools and not active_pools:
         return alert._replace(text=f"{alert.text}, its pools are drained", command="penstock pool list")
-    running = [it for pool in working for it in pool.workers if it.since_ms is not None and it.queue is not None]
-    if not running or any(pool.busy < pool.ranks for pool in working):
+
+    busy_workers = [
+        worker
+        for pool in active_pools
+        for worker in pool.workers
+        if worker.since_ms is not None and worker.queue is not None
+    ]
+    if not busy_workers or any(pool.busy < pool.ranks for pool in active_pools):
         return alert
-    first = min(running, key=lambda it: it.since_ms or 0)
-    for_s = max(0, now_ms - (first.since_ms or 0)) / 1000
-    busy = f"all ranks are busy, one with {first.queue}/{first.offset} for {age_text(for_s)}"
-    return alert._replace(text=f"{alert.text}, {busy}", command=f"penstock job show {first.queue}/{first.offset}")
+
+    longest_running = min(busy_workers, key=lambda worker: worker.since_ms or 0)
+    running_s = max(0, now_ms - (longest_running.since_ms or 0)) / 1000
+    cause = f"all ranks are busy, one with {longest_running.queue}/{longest_running.offset} for {age_text(running_s)}"
+    return alert._replace(
+        text=f"{alert.text}, {cause}", command=f"penstock job show {longest_running.queue}/{longest_running.offset}"
+    )
 
 
-def _words(it: QueueCounts) -> str:
-    words = [f"{count_text(it.dead)} dead"] if it.dead else []
-    if it.paused and it.ready:
-        words.append(f"paused with {count_text(it.ready)} ready")
-    elif is_late(it):
-        words.append(f"{count_text(it.ready)} ready, oldest {age_text(it.oldest_s or 0)}")
-    return ", ".join(words) or f"{count_text(unfinished(it))} unfinished"
+def _words(counts: QueueCounts) -> str:
+    parts = [f"{count_text(counts.dead)} dead"] if counts.dead else []
+    if counts.paused and counts.ready:
+        parts.append(f"paused with {count_text(counts.ready)} ready")
+    elif is_late(counts):
+        parts.append(f"{count_text(counts.ready)} ready, oldest {age_text(counts.oldest_s or 0)}")
+    return ", ".join(parts) or f"{count_text(unfinished(counts))} unfinished"
 
 
-def _command(it: QueueCounts) -> str:
-    if it.kind != QUEUE:
-        return f"penstock group list {it.name}"
-    if it.dead:
-        return f"penstock job list {it.name} --status dead"
-    return f"penstock queue resume {it.name}" if it.paused else f"penstock job explain {it.name}"
+def _command(counts: QueueCounts) -> str:
+    if counts.kind != QUEUE:
+        return f"penstock group list {counts.name}"
+    if counts.dead:
+        return f"penstock job list {counts.name} --status dead"
+    return f"penstock queue resume {counts.name}" if counts.paused else f"penstock job explain {counts.name}"

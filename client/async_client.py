@@ -176,6 +176,7 @@ class AsyncClient(
     async def transact(self, function: Callable[[AsyncTransaction], Any], once: str | None = None) -> Any:
         if once is not None and await self.answered(once) is not None:
             return None
+
         is_done = False
         attempts = count(1)
         while not is_done:
@@ -249,8 +250,8 @@ class AsyncClient(
         check_job_names(options, ARRAY, Client.map)
         return self._mapped(self._map(function, iterables, queue, pickled, options), timeout)
 
-    async def _mapped(self, submitted: Steps[AsyncJobArray], timeout: Duration | None) -> AsyncIterator[Any]:
-        jobs = await self._run(submitted)
+    async def _mapped(self, submit_steps: Steps[AsyncJobArray], timeout: Duration | None) -> AsyncIterator[Any]:
+        jobs = await self._run(submit_steps)
         reading = jobs._in_order(timeout)
         try:
             while not reading.over:

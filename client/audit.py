@@ -44,8 +44,10 @@ class AuditReading:
             self._end = bounds["end"]
             self.newest = bounds["newest"]
             self._next = self.first
+
         if self._limit is not None:
             return (yield from self._newest(self._limit))
+
         first = self._next
         self._next = min(self._next + ITEMS_MAX, self._end)
         self.over = self._next == self._end
@@ -53,20 +55,20 @@ class AuditReading:
 
     def _newest(self, limit: int) -> Steps[list[AuditRecord]]:
         """Return the newest `limit` matching records, reading the log backwards."""
-        found: list[AuditRecord] = []
+        records: list[AuditRecord] = []
         end = self._end
-        while end > self._next and len(found) < limit:
+        while end > self._next and len(records) < limit:
             first = max(self._next, end - ITEMS_MAX)
-            found = (yield from self._between(first, end)) + found
+            records = (yield from self._between(first, end)) + records
             end = first
         self.over = True
-        return found[max(0, len(found) - limit) :]
+        return records[max(0, len(records) - limit) :]
 
     def _between(self, first: int, end: int) -> Steps[list[AuditRecord]]:
         if first == end:
             return []
-        answer = yield Request("audit", {"first": first, "limit": end - first, **self._wanted})
-        return [*map(AuditRecord.from_line, answer.body["lines"])]
+        reply = yield Request("audit", {"first": first, "limit": end - first, **self._wanted})
+        return [*map(AuditRecord.from_line, reply.body["lines"])]
 
 
 def verify(expected: Iterable[str]) -> Steps[Report]:

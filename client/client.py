@@ -672,6 +672,7 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
         """
         if once is not None and self.answered(once) is not None:
             return None
+
         is_done = False
         attempts = count(1)
         while not is_done:
@@ -719,6 +720,7 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
 
         consumer = self._run(self._open_consumer(topic, group, start))
         folding = Folding(self._connection, consumer, FoldTransaction, wait, trim)
+
         try:
             while self._run(folding.receive()):
                 for message in folding.messages():

@@ -95,11 +95,13 @@ def connect(
 
     hello, retry_for_ms = _checked(retry_for, read_only, name)
     traces = chosen_tracing(tracing)
+
     if (test := redirect) is not None and test.applies(endpoint, token):
         test.connections.append(connection := Connection(test.endpoints, hello, retry_for_ms))
     else:
         endpoints, credentials = resolve(endpoint, user, password, token, retry_for_ms)
         connection = Connection(endpoints, hello, retry_for_ms, credentials)
+
     connection.tracing = traces
     try:
         connection.run(connection.reach())
@@ -130,19 +132,21 @@ def connect_async(
     from .connection.async_connection import AsyncConnection
     from .login.keys import remember, resolve
 
-    async def connected() -> AsyncClient:
+    async def open_client() -> AsyncClient:
         # Windows uses ProactorEventLoop by default, which cannot watch sockets.
         if isinstance(asyncio.get_running_loop(), getattr(asyncio, "ProactorEventLoop", ())):
             raise InvalidArgument("this event loop cannot watch sockets", SELECTOR_LOOP)
+
         hello, retry_for_ms = _checked(retry_for, read_only, name)
         traces = chosen_tracing(tracing)
         if (test := redirect) is not None and test.applies(endpoint, token):
             test.connections.append(connection := AsyncConnection(test.endpoints, hello, retry_for_ms))
         else:
-            find = partial(resolve, endpoint, user, password, token, retry_for_ms)
+            resolve_address = partial(resolve, endpoint, user, password, token, retry_for_ms)
             # Deriving a key from the password is slow, so it is done in a thread.
-            endpoints, credentials = find() if password is None else await asyncio.to_thread(find)
+            endpoints, credentials = resolve_address() if password is None else await asyncio.to_thread(resolve_address)
             connection = AsyncConnection(endpoints, hello, retry_for_ms, credentials)
+
         connection.tracing = traces
         try:
             await connection.run(connection.reach())
@@ -152,7 +156,7 @@ def connect_async(
             raise
         return AsyncClient(connection)
 
-    return Opening(connected)
+    return Opening(open_client)
 
 
 def _checked(retry_for: Duration | None, read_only: bool, name: str | None) -> tuple[dict[str, Any], int]:
@@ -166,6 +170,7 @@ def _checked(retry_for: Duration | None, read_only: bool, name: str | None) -> t
     check_free_files(FILES)
     if name is not None and not isinstance(name, str):
         raise InvalidArgument(f"name is of type {type(name).__name__}", "give a string")
+
     hello: dict[str, Any] = {"version": wire.VERSION, "client": name or _default_name()}
     if read_only:
         hello["read_only"] = True

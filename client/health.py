@@ -11,14 +11,14 @@ REFUSES_RESULTS: Final = "the storage is too full for more results, so pools hol
 
 def problems_in(status: Mapping[str, Any]) -> list[str]:
     """Return the reasons why a node cannot serve clients, given its `Client.status`. A healthy node has none."""
-    found = []
+    problems = []
     if status["primary"] is None:
-        found.append(f"node {status['node']} knows no primary")
+        problems.append(f"node {status['node']} knows no primary")
     if status["storage"].get("refuses_results"):
-        found.append(REFUSES_RESULTS)
+        problems.append(REFUSES_RESULTS)
     if status["storage"]["full"]:
-        found.append(f"the storage of node {status['node']} is full")
+        problems.append(f"the storage of node {status['node']} is full")
     if status["failed_entry"] is not None:
         index, command, _ = status["failed_entry"]
-        found.append(f"node {status['node']} cannot apply log entry {index} ({command})")
-    return found
+        problems.append(f"node {status['node']} cannot apply log entry {index} ({command})")
+    return problems

@@ -15,10 +15,10 @@ def listen(events: Iterable[str], listener: Listener) -> None:
     """Call `listener` for these audit events, until the process exits."""
     listeners = _listeners  # The hook also runs while Python exits and clears this module's globals.
 
-    def hook(event: str, about: tuple[Any, ...]) -> None:
+    def hook(event: str, args: tuple[Any, ...]) -> None:
         if event in listeners:
-            for each in listeners[event]:
-                each(event, about)
+            for event_listener in listeners[event]:
+                event_listener(event, args)
 
     if not listeners:
         sys.addaudithook(hook)

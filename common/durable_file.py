@@ -33,53 +33,55 @@ def write_durably(path: Path, *parts: bytes, mode: int = 0o600, replace: bool = 
 @contextmanager
 def writing_durably(path: Path, mode: int = 0o600, replace: bool = True) -> Iterator[BinaryIO]:
     """Yield a file to write to. It appears at `path` only if the block exits without an error."""
-    draft = path.with_name(f"{path.name}.new")
+    draft_path = path.with_name(f"{path.name}.new")
     # Remove any existing `.new` file. It may be left over from a crash, or be a symbolic link to another user's file.
-    draft.unlink(missing_ok=True)
-    descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
+    draft_path.unlink(missing_ok=True)
+    descriptor = os.open(draft_path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
+
     try:
         with open(descriptor, "wb") as file:
             yield file
             file.flush()
             system.sync(descriptor)
         if replace:
-            draft.replace(path)
+            draft_path.replace(path)
         else:
-            os.link(draft, path)
+            os.link(draft_path, path)
     finally:
-        draft.unlink(missing_ok=True)
+        draft_path.unlink(missing_ok=True)
     sync_folder(path.parent)
 
 
-def sync_folder(folder: Path) -> None:
+def sync_folder(directory: Path) -> None:
     """Sync a directory, which makes file creations, renames and deletions durable. Do nothing on Windows."""
     if not hasattr(os, "O_DIRECTORY"):
         return
-    descriptor = os.open(folder, os.O_RDONLY)
+    descriptor = os.open(directory, os.O_RDONLY)
     try:
         system.sync(descriptor)
     finally:
         os.close(descriptor)
 
 
-def make_folder(folder: Path, mode: int = 0o700) -> None:
+def make_folder(directory: Path, mode: int = 0o700) -> None:
     """Durably create a directory, by default accessible only to its owner, and any missing parent directories."""
-    if not folder.exists():
-        make_folder(folder.parent, 0o777)
-        folder.mkdir(mode, exist_ok=True)
-        sync_folder(folder.parent)
+    if not directory.exists():
+        make_folder(directory.parent, 0o777)
+        directory.mkdir(mode, exist_ok=True)
+        sync_folder(directory.parent)
 
 
 @contextmanager
-def alone_in(folder: Path) -> Iterator[None]:
+def alone_in(directory: Path) -> Iterator[None]:
     """Hold an exclusive lock on a directory within the block. Other processes that want the lock wait."""
     if fcntl is None:
-        with (folder / LOCK_FILE).open("wb") as file:  # Closing the file releases the lock.
-            windows = import_module("msvcrt")
-            windows.locking(file.fileno(), windows.LK_LOCK, 1)
+        with (directory / LOCK_FILE).open("wb") as file:  # Closing the file releases the lock.
+            msvcrt = import_module("msvcrt")
+            msvcrt.locking(file.fileno(), msvcrt.LK_LOCK, 1)
             yield
         return
-    descriptor = os.open(folder, os.O_RDONLY)
+
+    descriptor = os.open(directory, os.O_RDONLY)
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX)
         yield

@@ -286,7 +286,7 @@ _UNSAFE: Final = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u061c\u200e\u200f\u20
 
 def visible(text: str) -> str:
     """Make untrusted text safe to display by replacing control characters with JSON-style escapes."""
-    return _UNSAFE.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
+    return _UNSAFE.sub(lambda match: f"\\u{ord(match[0]):04x}", text)
 
 
 def to_body(error: PenstockError) -> dict[str, Any]:

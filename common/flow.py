@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-BULK_BYTES: Final = 4_096  # This is more than heartbeats and pings add up to between two looks.
+BULK_BYTES: Final = 4_096  # This is more than heartbeats and pings add up to between two samples.
 # Slower traffic is no progress. So a transfer can postpone a timeout only for a time that its size determines.
 SLOWEST_BYTES_PER_MS: Final = 16
 LARGE_BYTES: Final = 64 << 10  # A smaller message crosses any usable link well within the shortest timeout.
@@ -25,7 +25,7 @@ class ByteCounts(NamedTuple):
 
 
 class Flow:
-    """The progress of one connection between the last two calls of `look`, which were at `since_ms` and `looked_ms`."""
+    """The progress of one connection between the last two calls of `update`, at `since_ms` and `updated_ms`."""
 
     def __init__(self, now_ms: int) -> None:
         self.since_ms = self.looked_ms = now_ms
@@ -34,12 +34,15 @@ class Flow:
         self._counts = ByteCounts()
 
     def look(self, counts: ByteCounts, now_ms: int) -> None:
-        before = self._counts
+        previous = self._counts
         self._counts = counts
         self.since_ms = self.looked_ms
         self.looked_ms = now_ms
-        least = max(BULK_BYTES, SLOWEST_BYTES_PER_MS * (now_ms - self.since_ms))
-        self.is_arriving = counts.received - before.received >= least
+
+        min_bytes = max(BULK_BYTES, SLOWEST_BYTES_PER_MS * (now_ms - self.since_ms))
+        self.is_arriving = counts.received - previous.received >= min_bytes
         # The kernel also acknowledges the pings and small messages for a hung process, so only a backlog counts.
-        self.is_leaving = counts.acked - before.acked >= least and max(counts.queued, before.queued) >= BULK_BYTES
-        self.is_quiet = counts.received == before.received > 0  # Some sandboxes always report 0.
+        self.is_leaving = (
+            counts.acked - previous.acked >= min_bytes and max(counts.queued, previous.queued) >= BULK_BYTES
+        )
+        self.is_quiet = counts.received == previous.received > 0  # Some sandboxes always report 0.

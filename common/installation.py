@@ -20,17 +20,19 @@ def install_hint(extra: str) -> str:
     from importlib.metadata import PackageNotFoundError, requires  # Imported here because it is slow.
 
     try:
-        listed = [line.partition(";") for line in requires(PACKAGE) or ()]
+        requirements = [line.partition(";") for line in requires(PACKAGE) or ()]
     except PackageNotFoundError:  # Penstock is running from source, for example through PYTHONPATH.
         return f"install what pyproject.toml lists for the extra {extra!r}"
-    needed = [library.strip() for library, _, marker in listed if re.search(rf"extra == ['\"]{extra}['\"]", marker)]
+    libraries = [
+        library.strip() for library, _, marker in requirements if re.search(rf"extra == ['\"]{extra}['\"]", marker)
+    ]
     # An environment without pip was probably created by uv, which omits pip on purpose.
-    own = sys.executable
-    pip = [own, "-m", "pip", "install"] if find_spec("pip") else ["uv", "pip", "install", "--python", own]
-    return shlex.join([*pip, *needed])
+    python = sys.executable
+    pip = [python, "-m", "pip", "install"] if find_spec("pip") else ["uv", "pip", "install", "--python", python]
+    return shlex.join([*pip, *libraries])
 
 
 def python_command() -> list[str]:
     """Return the command for another Python process with this interpreter's options -O, -W and -X."""
-    extras = (f"-X{name}" if value is True else f"-X{name}={value}" for name, value in sys._xoptions.items())
-    return [sys.executable, *["-O"] * sys.flags.optimize, *(f"-W{each}" for each in sys.warnoptions), *extras]
+    x_options = (f"-X{name}" if value is True else f"-X{name}={value}" for name, value in sys._xoptions.items())
+    return [sys.executable, *["-O"] * sys.flags.optimize, *(f"-W{option}" for option in sys.warnoptions), *x_options]

@@ -19,12 +19,16 @@ def lazy_names(
     package = namespace["__name__"]
     # pytest imports the root as a plain module if the checkout has a name such as penstock-main.
     is_package = "__path__" in namespace
-    homes = {name: module for module, names in modules.items() for name in names.split()}
+    module_by_name = {name: module for module, names in modules.items() for name in names.split()}
 
     def get(name: str) -> Any:
-        if name in homes:
-            home = import_module(homes[name], package)
-            value = getattr(home, name) if hasattr(home, name) else import_module(f".{name}", home.__name__)
+        if name in module_by_name:
+            source_module = import_module(module_by_name[name], package)
+            value = (
+                getattr(source_module, name)
+                if hasattr(source_module, name)
+                else import_module(f".{name}", source_module.__name__)
+            )
         elif is_package and name.isidentifier() and not name.startswith("_") and find_spec(f"{package}.{name}"):
             value = import_module(f".{name}", package)
         else:
@@ -32,4 +36,4 @@ def lazy_names(
         namespace[name] = value
         return value
 
-    return get, lambda: sorted({*namespace, *homes})
+    return get, lambda: sorted({*namespace, *module_by_name})

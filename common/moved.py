@@ -91,15 +91,15 @@ def is_in_new_package(module: str) -> bool:
 
 def keep_stored_names(module: str) -> None:
     """Give the classes, functions and methods of a moved module their old `__module__`. Call this in its last line."""
-    old = _OLD_NAMES[module]
-    sys.modules[old] = sys.modules[module]  # An import of the old path would load the old package, too.
+    old_name = _OLD_NAMES[module]
+    sys.modules[old_name] = sys.modules[module]  # An import of the old path would load the old package, too.
     values = [*vars(sys.modules[module]).values()]
     for value in values:  # The loop also visits the members that it appends.
         if isinstance(value, classmethod | staticmethod):
             values.append(value.__func__)
         elif isinstance(value, type | FunctionType) and value.__module__ == module:
             members = dict(vars(value))
-            value.__module__ = old
+            value.__module__ = old_name
             values += members.values()
             if line := members.get("__firstlineno__"):  # Python 3.13 has just deleted it, but `inspect` needs it.
                 setattr(value, "__firstlineno__", line)  # noqa: B010

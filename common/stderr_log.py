@@ -73,17 +73,17 @@ class BackgroundHandler(logging.Handler):
 def is_journal(stream: TextIO) -> bool:
     """Return whether systemd has connected a stream to its journal."""
     try:
-        found = os.fstat(stream.fileno())
+        status = os.fstat(stream.fileno())
     except (OSError, ValueError, AttributeError):
         return False
-    return os.environ.get("JOURNAL_STREAM") == f"{found.st_dev}:{found.st_ino}"
+    return os.environ.get("JOURNAL_STREAM") == f"{status.st_dev}:{status.st_ino}"
 
 
 def add_priority(text: str, level: int) -> str:
     """Start each line with the prefix of sd-daemon(3) for a level of `logging`, unless the text has such a prefix."""
     if text[:1] + text[2:3] == "<>":
         return text
-    prefix = next((each for least, each in PRIORITIES.items() if level >= least), "<7>")
+    prefix = next((priority for min_level, priority in PRIORITIES.items() if level >= min_level), "<7>")
     return prefix + text.removesuffix("\n").replace("\n", f"\n{prefix}") + "\n" * text.endswith("\n")
 
 
@@ -94,17 +94,18 @@ def line_formatter(prefix: str) -> logging.Formatter:
     return formatter
 
 
-def log_to_stderr(level: str, who: str = "") -> None:
-    """Write Penstock's log records of `level` and above to stderr. `who` identifies the process in each line.
+def log_to_stderr(level: str, process_name: str = "") -> None:
+    """Write Penstock's log records of `level` and above to stderr. `process_name` identifies the process in each line.
 
     An application's handlers also receive the records, except handlers that would duplicate them on stderr or stdout.
     """
     handler = BackgroundHandler(sys.stderr)
-    handler.setFormatter(line_formatter(f"{who}: ".replace("%", "%%") if who else ""))
+    handler.setFormatter(line_formatter(f"{process_name}: ".replace("%", "%%") if process_name else ""))
+
     logger = logging.getLogger("penstock")
-    for other in (*logger.handlers, *logging.getLogger().handlers):
-        if getattr(other, "stream", None) in (sys.stderr, sys.stdout):
-            other.addFilter(lambda record: record.name.partition(".")[0] != "penstock")
+    for existing_handler in (*logger.handlers, *logging.getLogger().handlers):
+        if getattr(existing_handler, "stream", None) in (sys.stderr, sys.stdout):
+            existing_handler.addFilter(lambda record: record.name.partition(".")[0] != "penstock")
     logger.addHandler(handler)
     logger.setLevel(level.upper())
     enable_own_loggers()

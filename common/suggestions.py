@@ -13,5 +13,5 @@ _READING: Final = r"\bpenstock (?=(job|queue) (debug|explain|list|log|result|sho
 
 def as_typed(text: str) -> str:
     """Return a message in which the commands that read jobs work in the user's shell."""
-    folder = os.environ.get(LOOKED_AT)
-    return re.sub(_READING, lambda _: f"penstock look {shlex.quote(folder)} -- ", text) if folder else text
+    directory = os.environ.get(LOOKED_AT)
+    return re.sub(_READING, lambda _: f"penstock look {shlex.quote(directory)} -- ", text) if directory else text

@@ -41,7 +41,9 @@ UNIT_BYTES = {
 }  # fmt: skip
 
 _UNITS_DOWN = ("d", "h", "m", "s", "ms")
-_MS = UNIT_MS | {word + end: UNIT_MS[unit] for unit, words in UNIT_WORDS.items() for word in words for end in ("", "s")}
+_MS = UNIT_MS | {
+    alias + plural: UNIT_MS[unit] for unit, aliases in UNIT_WORDS.items() for alias in aliases for plural in ("", "s")
+}
 _BYTES = {unit.lower(): size for unit, size in UNIT_BYTES.items()} | {"byte": 1, "bytes": 1}
 
 _BETWEEN = " _'\u2019"  # The thousands separators. A point or comma is not accepted, as it could be a decimal mark.
@@ -81,38 +83,38 @@ def _plain_character(character: str) -> str:
     return "-" if character == "\u2212" else character  # U+2212 is the mathematical minus sign.
 
 
-def refusal(value: object, what: str, kind: str, why: str, hint: str) -> InvalidArgument:
+def refusal(value: object, name: str, kind: str, reason: str, hint: str) -> InvalidArgument:
     """Return the error for a value that is not a valid duration, size or other `kind`.
 
-    `what` is the name of the value, or "" if the code that displays the error adds the name. `why` is an optional
+    `name` is the name of the value, or "" if the code that displays the error adds the name. `reason` is an optional
     reason.
     """
-    subject = f"{what} is {shown(value)}, which" if what else shown(value)
-    return InvalidArgument(f"{subject} is not a {kind}{why and f': {why}'}", hint)
+    subject = f"{name} is {shown(value)}, which" if name else shown(value)
+    return InvalidArgument(f"{subject} is not a {kind}{reason and f': {reason}'}", hint)
 
 
 # -- durations ---------------------------------------------------------------------------------------------------------
 
 
-def duration_ms(value: Duration, what: str = "duration") -> int:
+def duration_ms(value: Duration, name: str = "duration") -> int:
     """Convert a duration to a non-negative number of milliseconds.
 
     `value` is a number of seconds, a timedelta, or a string such as "10s", "5 min", "1h30m" or "7d". Raises
-    InvalidArgument if it is invalid. `what` is the argument's name for the error message.
+    InvalidArgument if it is invalid. `name` is the argument's name for the error message.
     """
-    why = ""
+    reason = ""
     hint = _LIKE_DURATION
     if isinstance(value, str):
         try:
             return read_duration(value)
         except ValueError as error:
-            why = str(error)
+            reason = str(error)
     else:
         seconds = _seconds(value)
         if seconds is not None and 0 <= seconds < SECONDS_MAX:
             return round(seconds * 1000)
         hint = 'give seconds as a number, a string such as "500ms", "10s", "1h30m", "7d", or a timedelta'
-    raise refusal(value, what, "duration", why, hint)
+    raise refusal(value, name, "duration", reason, hint)
 
 
 def _seconds(value: object) -> float | None:
@@ -127,40 +129,45 @@ def read_duration(written: str) -> int:
     text = plain(written)
     if text[:1] == "-":
         raise ValueError("it is negative")
+
     if _AMOUNT.fullmatch(text):
-        found = _amount(text) * 1000
+        total_ms = _amount(text) * 1000
     elif clock := _CLOCK.fullmatch(text.lower()):
         days, hours, minutes, seconds = (Decimal(part or 0) for part in clock.groups())
-        found = (((days * 24 + hours) * 60 + minutes) * 60 + seconds) * 1000
+        total_ms = (((days * 24 + hours) * 60 + minutes) * 60 + seconds) * 1000
     elif text[:1] in ("P", "p"):
-        found = _iso_ms(text.upper())
+        total_ms = _iso_ms(text.upper())
     else:
-        found = _sum_ms(text)
-    if found >= SECONDS_MAX * 1000:
+        total_ms = _sum_ms(text)
+
+    if total_ms >= SECONDS_MAX * 1000:
         raise ValueError("it is too long")
-    return round(found)
+    return round(total_ms)
 
 
 def _sum_ms(text: str) -> Decimal:
     """Parse a duration with one or more parts, such as "1h 30min", into milliseconds."""
-    place = 0
-    found = Decimal(0)
-    while place < len(text):
-        part = _PART.match(text, place)
+    position = 0
+    total_ms = Decimal(0)
+    while position < len(text):
+        part = _PART.match(text, position)
         if part is None:
             if re.fullmatch(r"\d+:\d\d", text):
                 raise ValueError("it could be hours and minutes, or minutes and seconds")
-            raise ValueError(f"{shown(text[place:])} has no unit" if text[place].isdigit() else "")
+            raise ValueError(f"{shown(text[position:])} has no unit" if text[position].isdigit() else "")
+
         unit = part[2] if part[2] == "M" else part[2].lower()
         if unit == "M":
             raise ValueError("M could be minutes or months; write m or min for minutes")
         if unit not in _MS:
             raise ValueError(_no_unit_ms(part[2]))
-        found += _amount(part[1]) * _MS[unit]
-        place = part.end()
+
+        total_ms += _amount(part[1]) * _MS[unit]
+        position = part.end()
+
     if not text:
         raise ValueError("")
-    return found
+    return total_ms
 
 
 def _no_unit_ms(unit: str) -> str:
@@ -180,8 +187,8 @@ def _iso_ms(text: str) -> Decimal:
 
 def _amount(text: str) -> Decimal:
     if _UNCLEAR.fullmatch(text):
-        whole, _, rest = text.partition(",")
-        raise ValueError(f"{text} could be {whole}{rest} or {whole}.{rest}")
+        whole, _, fraction = text.partition(",")
+        raise ValueError(f"{text} could be {whole}{fraction} or {whole}.{fraction}")
     return Decimal(re.sub(f"[{_BETWEEN}]", "", text).replace(",", "."))
 
 
@@ -198,7 +205,7 @@ def duration_text(ms: int) -> str:
 # -- times -------------------------------------------------------------------------------------------------------------
 
 
-def moment_ms(value: datetime | float, what: str) -> int:
+def moment_ms(value: datetime | float, name: str) -> int:
     """Convert a datetime, or a Unix time in seconds or milliseconds, to a Unix time in milliseconds.
 
     A naive datetime is in local time. 0 means the earliest possible time. Raises InvalidArgument for an invalid value.
@@ -206,12 +213,13 @@ def moment_ms(value: datetime | float, what: str) -> int:
     hint = 'give a datetime, a string such as "2030-01-31T10:00", or seconds since 1970'
     if isinstance(value, datetime):
         try:
-            found = round(value.timestamp() * 1000)
+            unix_ms = round(value.timestamp() * 1000)
         except (OverflowError, ValueError, OSError):  # Raised for years near the limits of datetime.
-            found = -1
-        if 0 <= found <= MOMENT_MAX_MS:
-            return found
-        raise InvalidArgument(f"{what} is {value}, which is too early or too late", "give a time in 1970 or later")
+            unix_ms = -1
+        if 0 <= unix_ms <= MOMENT_MAX_MS:
+            return unix_ms
+        raise InvalidArgument(f"{name} is {value}, which is too early or too late", "give a time in 1970 or later")
+
     if isinstance(value, (int, float)) and not isinstance(value, bool):
         if value == 0 or MOMENT_SECONDS.start <= value < MOMENT_SECONDS.stop:
             return round(value * 1000)
@@ -219,7 +227,7 @@ def moment_ms(value: datetime | float, what: str) -> int:
             return round(value)
         if 0 < value < MOMENT_SECONDS.start:
             hint += "; for a time relative to now, add time.time()"
-    raise refusal(value, what, "time", "", hint)
+    raise refusal(value, name, "time", "", hint)
 
 
 def datetime_of(at_ms: int) -> datetime:
@@ -238,14 +246,15 @@ def moment_text(at_ms: int) -> str:
 # -- sizes and rates ---------------------------------------------------------------------------------------------------
 
 
-def size_bytes(value: int | str, what: str = "size") -> int:
+def size_bytes(value: int | str, name: str = "size") -> int:
     """Convert an integer or a string such as "64MiB" to a number of bytes.
 
-    Raises InvalidArgument if it is invalid. `what` is the argument's name for the error message.
+    Raises InvalidArgument if it is invalid. `name` is the argument's name for the error message.
     """
     if isinstance(value, int) and not isinstance(value, bool) and value >= 0:
         return value
-    why = ""
+
+    reason = ""
     if isinstance(value, str) and (match := _SIZE.fullmatch(plain(value))):
         number = match[1]
         unit = match[2] or "B"
@@ -253,20 +262,20 @@ def size_bytes(value: int | str, what: str = "size") -> int:
             size = _amount(number) * _BYTES[unit.lower()]
             if unit.lower() not in ("b", "byte", "bytes") or size == int(size):
                 return round(size)
-            why = "it must be a whole number of bytes"
+            reason = "it must be a whole number of bytes"
         except KeyError:
-            why = f"{shown(unit)} is not a unit; the units are {', '.join(UNIT_BYTES)}"
+            reason = f"{shown(unit)} is not a unit; the units are {', '.join(UNIT_BYTES)}"
         except ValueError as error:
-            why = str(error)
-    raise refusal(value, what, "size", why, _LIKE_SIZE)
+            reason = str(error)
+    raise refusal(value, name, "size", reason, _LIKE_SIZE)
 
 
-def rate_of(value: str, what: str = "rate") -> tuple[int, int]:
+def rate_of(value: str, name: str = "rate") -> tuple[int, int]:
     """Parse a rate such as "100/s", "10 per minute" or "3/10s" into (count, period in milliseconds).
 
-    Raises InvalidArgument if it is invalid. `what` is the argument's name for the error message.
+    Raises InvalidArgument if it is invalid. `name` is the argument's name for the error message.
     """
-    why = ""
+    reason = ""
     match = _RATE.fullmatch(plain(value)) if isinstance(value, str) else None
     if match is not None:
         period = match[2] if match[2][0].isdigit() else "1" + match[2]
@@ -276,11 +285,12 @@ def rate_of(value: str, what: str = "rate") -> tuple[int, int]:
             if number == int(number) and 1 <= number <= RATE_MAX and 0 < period_ms <= RATE_PERIOD_MAX_MS:
                 return int(number), period_ms
         except ValueError as error:
-            why = str(error)
+            reason = str(error)
+
     hint = (
         f'give a string such as "100/s", "10/m" or "3/10s": the count may be up to {RATE_MAX}, the period up to a day'
     )
-    raise refusal(value, what, "rate", why, hint)
+    raise refusal(value, name, "rate", reason, hint)
 
 
 # -- short formats for display, with the largest suitable unit and few digits ------------------------------------------
@@ -300,11 +310,11 @@ def size_text(size: int) -> str:
     """Format a number of bytes as "0 B", "1.5 KiB" or "58 GiB"."""
     amount = float(size)
     unit = "B"
-    for larger in ("KiB", "MiB", "GiB", "TiB"):
+    for larger_unit in ("KiB", "MiB", "GiB", "TiB"):
         if amount < 1023.5:
             break
         amount = amount / 1024
-        unit = larger
+        unit = larger_unit
     return f"{amount:,.0f} {unit}" if amount >= 99.95 or unit == "B" else f"{amount:.1f} {unit}".replace(".0 ", " ")
 
 
@@ -312,17 +322,17 @@ def age_text(seconds: float) -> str:
     """Format a duration or age with two significant digits: "12 ms", "0.44 s", "1.7 min", "3.2 h" or "5 d"."""
     if seconds < 0.0995:
         return f"{1000 * seconds:.0f} ms"
-    for unit, size_s, end in (("s", 1, 99.5), ("min", 60, 99.5), ("h", 3600, 47.5), ("d", 86_400, 99.5)):
-        if seconds / size_s < end:
+    for unit, size_s, upper_bound in (("s", 1, 99.5), ("min", 60, 99.5), ("h", 3600, 47.5), ("d", 86_400, 99.5)):
+        if seconds / size_s < upper_bound:
             return f"{seconds / size_s:.2g} {unit}"
     return f"{seconds / 86_400:,.0f} d"
 
 
 def _short(amount: float) -> str:
     unit = ""
-    for larger in "kMG":
+    for larger_unit in "kMG":
         if amount < 999.5:
             break
         amount = amount / 1000
-        unit = larger
+        unit = larger_unit
     return f"{amount:.1f}{unit}" if amount < 9.95 else f"{amount:,.0f}{unit}"

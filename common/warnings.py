@@ -25,6 +25,11 @@ def print_if_hidden(logger: logging.Logger, level: int, message: str) -> None:
     if log.level or log.handlers or log.filters or not log.propagate or logging.root.manager.disable >= level:
         return
     handlers = [*logger.handlers, *logging.root.handlers] or [logging.lastResort or logging.NullHandler()]
-    shown = (it for it in handlers if not isinstance(it, logging.FileHandler | logging.NullHandler))
-    if not (logger.isEnabledFor(level) and any(it.level <= level for it in shown)) and sys.stderr is not None:
+    visible_handlers = (
+        handler for handler in handlers if not isinstance(handler, logging.FileHandler | logging.NullHandler)
+    )
+    if (
+        not (logger.isEnabledFor(level) and any(handler.level <= level for handler in visible_handlers))
+        and sys.stderr is not None
+    ):
         sys.stderr.write(f"penstock: {message}\n")

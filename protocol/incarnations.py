@@ -22,8 +22,8 @@ TASK_CLIENT: Final = "penstock-task"  # The name of the client with which the wo
 
 def read_creation_ms(incarnation: str) -> int:
     """Return the log time at which a queue was first created, or 0 if its incarnation does not tell."""
-    found = re.fullmatch(r"\d+\.([0-9a-f]+)", incarnation)
-    return int(found[1], 16) if found else 0
+    match = re.fullmatch(r"\d+\.([0-9a-f]+)", incarnation)
+    return int(match[1], 16) if match else 0
 
 
 def deleted(name: str, is_replaced: bool = False, kind: str = "queue") -> NotFound:

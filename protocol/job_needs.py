@@ -64,10 +64,10 @@ def pack_needs(options: Mapping[str, Any]) -> list[int] | None:
     """Pack the resource needs in these job options, or return None if there are none. Raises InvalidArgument."""
     if NEED_OPTIONS.keys().isdisjoint(options):
         return None
-    given = [options.get(name) for name in NEED_OPTIONS]
+    user_values = [options.get(name) for name in NEED_OPTIONS]
     packed = [
-        0 if value is None else kind.pack(value, name)
-        for value, (name, kind) in zip(given, NEED_OPTIONS.items(), strict=True)
+        0 if value is None else validator.pack(value, name)
+        for value, (name, validator) in zip(user_values, NEED_OPTIONS.items(), strict=True)
     ]
     return packed if any(packed) else None
 
@@ -128,7 +128,9 @@ class JobKind(NamedTuple):
         return SEPARATOR.join([name, ",".join(map(str, (*self.needs, self.time_ms)))])
 
     def fits(self, room: Room) -> bool:
-        return all(most is None or need <= most for need, most in zip((*self.needs, self.time_ms), room, strict=True))
+        return all(
+            limit is None or need <= limit for need, limit in zip((*self.needs, self.time_ms), room, strict=True)
+        )
 
 
 @lru_cache(maxsize=5_000)
@@ -187,7 +189,7 @@ def rounded_down(room: Room) -> Room:
 
 
 def _step_ms(time_ms: int) -> int:
-    return next(step_ms for most_ms, step_ms in STEPS_MS if time_ms <= most_ms)
+    return next(step_ms for bound_ms, step_ms in STEPS_MS if time_ms <= bound_ms)
 
 
 keep_stored_names(__name__)

@@ -57,11 +57,11 @@ class Kind:
         """Return the error for an invalid value."""
         return InvalidArgument(f"{name} is {shown(value)}", f"give {self.words}")
 
-    def pack(self, given: Any, name: str) -> Any:
+    def pack(self, user_value: Any, name: str) -> Any:
         """Convert a user's value to its wire format. Raises InvalidArgument if it is invalid."""
-        if self.fits(given):
-            return given
-        raise self.wrong(given, name)
+        if self.fits(user_value):
+            return user_value
+        raise self.wrong(user_value, name)
 
 
 class Nullable(Kind):
@@ -74,8 +74,8 @@ class Nullable(Kind):
     def fits(self, value: Any) -> bool:
         return value is None or self.kind.fits(value)
 
-    def pack(self, given: Any, name: str) -> Any:
-        return None if given is None else self.kind.pack(given, name)
+    def pack(self, user_value: Any, name: str) -> Any:
+        return None if user_value is None else self.kind.pack(user_value, name)
 
 
 # -- numbers -----------------------------------------------------------------------------------------------------------
@@ -103,8 +103,8 @@ class Bytes(Integer):
         super().__init__(low, high)
         self.words = f"a number of bytes from {low} {'onwards' if high >= INTEGER_MAX else f'to {high}'}"
 
-    def pack(self, given: Any, name: str) -> Any:
-        return super().pack(size_bytes(given, name), name)
+    def pack(self, user_value: Any, name: str) -> Any:
+        return super().pack(size_bytes(user_value, name), name)
 
 
 class Memory(Bytes):
@@ -113,10 +113,10 @@ class Memory(Bytes):
     It refuses a string that has a small number without a unit, such as "4000", because batch systems read that as MB.
     """
 
-    def pack(self, given: Any, name: str) -> Any:
-        size = super().pack(given, name)
-        if isinstance(given, str) and 0 < size < 2**20 and plain(given).isdecimal():
-            raise refusal(given, name, "size", "a plain number is in bytes", f"for MiB, write {size}M")
+    def pack(self, user_value: Any, name: str) -> Any:
+        size = super().pack(user_value, name)
+        if isinstance(user_value, str) and 0 < size < 2**20 and plain(user_value).isdecimal():
+            raise refusal(user_value, name, "size", "a plain number is in bytes", f"for MiB, write {size}M")
         return size
 
 
@@ -129,11 +129,13 @@ class Milliseconds(Integer):
     metavar = "DURATION"
     example = "10m"
 
-    def pack(self, given: Any, name: str) -> int:
-        value = duration_ms(given, name)
+    def pack(self, user_value: Any, name: str) -> int:
+        value = duration_ms(user_value, name)
         if not self.fits(value):
-            longest = "onwards" if self.high >= INTEGER_MAX else f"to {duration_text(self.high)}"
-            raise InvalidArgument(f"{name} is {given}", f"give a duration from {duration_text(self.low)} {longest}")
+            upper_bound = "onwards" if self.high >= INTEGER_MAX else f"to {duration_text(self.high)}"
+            raise InvalidArgument(
+                f"{name} is {user_value}", f"give a duration from {duration_text(self.low)} {upper_bound}"
+            )
         return value
 
 
@@ -149,8 +151,8 @@ class Moment(Integer):
         """Return whether this number is plausible as a Unix time in milliseconds, rather than seconds or a date."""
         return value == 0 or value >= MOMENT_SECONDS.start * 1000
 
-    def pack(self, given: Any, name: str) -> int:
-        return moment_ms(given, name)
+    def pack(self, user_value: Any, name: str) -> int:
+        return moment_ms(user_value, name)
 
 
 class Fraction(Kind):
@@ -173,8 +175,8 @@ class Rate(Kind):
             and 1 <= value[0] <= RATE_MAX and 1 <= value[1] <= RATE_PERIOD_MAX_MS
         )  # fmt: skip
 
-    def pack(self, given: Any, name: str) -> tuple[int, int]:
-        return given if self.fits(given) else rate_of(given, name)
+    def pack(self, user_value: Any, name: str) -> tuple[int, int]:
+        return user_value if self.fits(user_value) else rate_of(user_value, name)
 
 
 # -- strings and other values ------------------------------------------------------------------------------------------
@@ -183,8 +185,8 @@ class Rate(Kind):
 class Text(Kind):
     metavar = "TEXT"
 
-    def pack(self, given: Any, name: str) -> Any:
-        text = super().pack(given, name)
+    def pack(self, user_value: Any, name: str) -> Any:
+        text = super().pack(user_value, name)
         if not text.isascii():
             try:
                 text.encode()
@@ -263,9 +265,9 @@ class OneOf(Kind):
 class Instance(Kind):
     """A validator that accepts any value of exactly one type. The value's contents are checked elsewhere."""
 
-    def __init__(self, type_: type, words: str) -> None:
+    def __init__(self, type_: type, description: str) -> None:
         self.type = type_
-        self.words = words
+        self.words = description
 
     def fits(self, value: Any) -> bool:
         return type(value) is self.type
@@ -312,9 +314,9 @@ class OneOrEach(Each):
 class Row(Kind):
     """A validator for a fixed-length list in which each position has its own name and validator."""
 
-    def __init__(self, **places: Kind) -> None:
-        self.places, self.words = places, f"[{', '.join(places).replace('_', ' ')}]"
-        self._checks = [kind.fits for kind in places.values()]
+    def __init__(self, **fields: Kind) -> None:
+        self.places, self.words = fields, f"[{', '.join(fields).replace('_', ' ')}]"
+        self._checks = [kind.fits for kind in fields.values()]
 
     def fits(self, value: Any) -> bool:
         checks = self._checks

@@ -85,7 +85,9 @@ def pack_stub(pieces: Iterable[Piece]) -> bytes:
 def pieces_of(stub: bytes) -> list[Piece]:
     """Return the pieces of a stub. Raises InvalidArgument if it is malformed."""
     try:
-        pieces = [it if type(it) is bytes else Ref(*it) for it in msgpack.unpackb(stub[MARK_AT + len(MARK) :])]
+        pieces = [
+            piece if type(piece) is bytes else Ref(*piece) for piece in msgpack.unpackb(stub[MARK_AT + len(MARK) :])
+        ]
         refs = refs_in(pieces)
         if refs and all(ID.fullmatch(id) and type(size) is int and size > 0 for id, size in refs):
             return pieces
@@ -127,8 +129,8 @@ def ids_in(data: bytes) -> list[str]:
 
 def listed_in(headers: Mapping[str, Any] | None) -> list[str]:
     """Return the ids in a job's header VALUES."""
-    listed = headers.get(VALUES) if headers else None
-    return listed.split() if type(listed) is str else []
+    header = headers.get(VALUES) if headers else None
+    return header.split() if type(header) is str else []
 
 
 def name_of(id: str) -> str:
@@ -140,8 +142,8 @@ def missing(id: str) -> NotFound:
     return NotFound(f"{MISSING} {id}", "it was deleted, or lost in a restore or a repair: submit the job again")
 
 
-def too_large(what: str, size: int, limit: int) -> TooLarge:
+def too_large(subject: str, size: int, limit: int) -> TooLarge:
     return TooLarge(
-        f"{what} has {size} bytes, but the broker's limit is {limit} ({size_text(limit)})",
+        f"{subject} has {size} bytes, but the broker's limit is {limit} ({size_text(limit)})",
         "write the data to a file and send its path, or raise [storage] max_value, which follows a lowered max_message",
     )

@@ -30,9 +30,11 @@ class Tenant(Text):
 
     metavar = "NAME"
 
-    def pack(self, given: Any, name: str) -> Any:
-        is_id = (hasattr(given, "__index__") and not isinstance(given, bool)) or type(given).__name__ == "UUID"
-        return super().pack(str(given) if is_id else given, name)
+    def pack(self, user_value: Any, name: str) -> Any:
+        is_id = (hasattr(user_value, "__index__") and not isinstance(user_value, bool)) or type(
+            user_value
+        ).__name__ == "UUID"
+        return super().pack(str(user_value) if is_id else user_value, name)
 
 
 class Property(NamedTuple):
@@ -84,4 +86,8 @@ PROPERTIES = {
     },
 }
 # The properties that a task can declare for its jobs, keyed by their wire names.
-OF_TASKS = {each.name: each.kind for name, each in PROPERTIES.items() if each.repeats and name not in ("ttl", "tenant")}
+OF_TASKS = {
+    declaration.name: declaration.kind
+    for name, declaration in PROPERTIES.items()
+    if declaration.repeats and name not in ("ttl", "tenant")
+}

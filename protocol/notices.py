@@ -22,8 +22,8 @@ RANGES_MAX: Final = 1_000  # The most ranges of jobs in one watch.
 def check_destination(name: str, destinations: Collection[str]) -> None:
     """Raise NotFound unless the broker's configuration has this destination."""
     if name not in destinations:
-        known = f"give one of {', '.join(sorted(destinations))}, or " if destinations else ""
+        choices_hint = f"give one of {', '.join(sorted(destinations))}, or " if destinations else ""
         raise NotFound(
             f"there is no destination {shown(name)}",
-            f'{known}add [notify.{name}] with email = "you@example.org" to daemon.toml, and restart the broker',
+            f'{choices_hint}add [notify.{name}] with email = "you@example.org" to daemon.toml, and restart the broker',
         )

@@ -366,6 +366,7 @@ def translate_option(name: str, call: str, accepted: Collection[str]) -> str:
     """
     spellings = {_normalize(option): option for option in accepted}
     guess = _normalize(name)
+
     for row in OPTIONS:
         if guess not in row.guesses.split() or (row.calls and call not in row.calls):
             continue
@@ -373,6 +374,7 @@ def translate_option(name: str, call: str, accepted: Collection[str]) -> str:
             return row.advice
         if row.option in spellings:
             return f"use {spellings[row.option]} instead" + (f", {row.advice}" if row.advice else "")
+
     return f"use {spellings[guess]} instead" if spellings.get(guess, name) != name else ""
 
 
@@ -381,8 +383,8 @@ def explain_option(name: str, call: str, accepted: Collection[str]) -> str:
     from difflib import get_close_matches  # Imported late, because most importers need only the tables.
 
     advice = translate_option(name, call, accepted)
-    if not advice and (similar := get_close_matches(name, accepted, 1, SIMILAR)):
-        advice = f"you may mean {similar[0]}"
+    if not advice and (close_matches := get_close_matches(name, accepted, 1, SIMILAR)):
+        advice = f"you may mean {close_matches[0]}"
     listing = f"the options are {', '.join(accepted)}" if accepted else "there are no options"
     return f"{advice}; {listing}" if advice else listing
 

@@ -32,8 +32,8 @@ def compute_digest(description: str) -> str:
 
 def format_outline(parameters: Iterable[Parameter]) -> str:
     """Return the outline of a task with these parameters."""
-    words = [f"{name}{'=' * is_optional}:{digest}" for name, is_optional, digest in sorted(parameters)]
-    outline = " ".join(words)
+    entries = [f"{name}{'=' * is_optional}:{digest}" for name, is_optional, digest in sorted(parameters)]
+    outline = " ".join(entries)
     if len(outline) > OUTLINE_MAX:
         return format_opaque_outline(outline)
     return outline
@@ -48,8 +48,10 @@ def may_accept(outline: str, refusing_outline: str, names: Collection[str]) -> b
     """Return whether a task may accept arguments with these names, although another version has refused them."""
     if tuple(names) == UNKNOWN_NAMES:
         return outline != refusing_outline
+
     blamed_names = [name.removeprefix(BLAMED) for name in names if name.startswith(BLAMED)]
     names = [name for name in names if not name.startswith(BLAMED)]
+
     if not _accepts_names(outline, names):
         return False
     if not _accepts_names(refusing_outline, names):

@@ -115,12 +115,12 @@ class Options(NamedTuple):
 
 
 def _rows() -> dict[str, Option]:
-    rows = {}
+    options = {}
     for name, hint in get_type_hints(Options, include_extras=True).items():
         type_, option = get_args(hint)
         kind = Nullable(option.kind) if NoneType in get_args(type_) else option.kind
-        rows[name] = option._replace(name=name, kind=kind, default=Options._field_defaults[name])
-    return rows
+        options[name] = option._replace(name=name, kind=kind, default=Options._field_defaults[name])
+    return options
 
 
 OPTIONS = _rows()
@@ -138,9 +138,9 @@ _WHY_NOT = {
 def pack_options(options: Mapping[str, Any]) -> dict[str, Any]:
     """Convert options from the user's form to their wire format. Raises InvalidArgument for an invalid option."""
     packed: dict[str, Any] = {}
-    for name, given in options.items():
+    for name, user_value in options.items():
         option = option_named(name)
-        packed[option.name] = option.kind.pack(given, name)
+        packed[option.name] = option.kind.pack(user_value, name)
     return packed
 
 
@@ -167,11 +167,11 @@ def option_text(name: str, value: Any) -> str:
     return f"{OPTIONS[name].user_name}={value}"
 
 
-def is_same(name: str, one: Any, other: Any) -> bool:
+def is_same(name: str, first: Any, second: Any) -> bool:
     """Return whether two packed values of an option mean the same."""
-    if name == "rate" and one is not None and other is not None:
-        return bool(one[0] * other[1] == other[0] * one[1])
-    return bool(one == other)
+    if name == "rate" and first is not None and second is not None:
+        return bool(first[0] * second[1] == second[0] * first[1])
+    return bool(first == second)
 
 
 def options_of(options: Options, kind: str) -> dict[str, Any]:

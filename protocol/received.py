@@ -21,53 +21,56 @@ LEVELS_MAX: Final = 1024  # The size of msgpack's internal stack, which limits t
 CONTAINER_PLACES = 8  # An empty list or dictionary takes about as much memory as this many items.
 
 
-def unpack(data: bytes, what: str, use_list: bool = True, levels: int | None = None, longest: int = LIST_MAX) -> Any:
-    """Decode msgpack data. Raises ProtocolError, with `what` in its message, if the data is invalid or exceeds a limit.
+def unpack(
+    data: bytes, subject: str, use_list: bool = True, max_depth: int | None = None, max_list_length: int = LIST_MAX
+) -> Any:
+    """Decode msgpack data. Raises ProtocolError, which names `subject`, if the data is invalid or exceeds a limit.
 
-    `levels` is the maximum nesting depth, which is not checked for small data. Pass None for data from a broker or its
-    disk: a broker has already checked it, so no limits are applied. `longest` is the maximum length of a list.
+    `max_depth` is the maximum nesting depth, which is not checked for small data. Pass None for data from a broker or
+    its disk: a broker has already checked it, so no limits are applied.
     """
     try:
         # The slice tests len(data) <= SMALL_BYTES without the cost of a function call per message.
-        if levels is None or not data[SMALL_BYTES : SMALL_BYTES + 1]:
+        if max_depth is None or not data[SMALL_BYTES : SMALL_BYTES + 1]:
             return msgpack.unpackb(data, use_list=use_list)
-        check_levels(data, what, levels)
-        count = _counter(what)
+        check_levels(data, subject, max_depth)
+        count_items = _counter(subject)
         return msgpack.unpackb(
-            data, use_list=use_list, max_array_len=longest, max_map_len=NAMES_MAX, list_hook=count, object_hook=count,
-            ext_hook=lambda code, content: count(msgpack.ExtType(code, content)),
+            data, use_list=use_list, max_array_len=max_list_length, max_map_len=NAMES_MAX,
+            list_hook=count_items, object_hook=count_items,
+            ext_hook=lambda code, content: count_items(msgpack.ExtType(code, content)),
         )  # fmt: skip
     except ProtocolError:
         raise
     except Exception as error:  # msgpack raises a dozen exception types, and all of them mean invalid data.
-        raise ProtocolError(f"{what} is not msgpack, or too large: {type(error).__name__}: {error}") from error
+        raise ProtocolError(f"{subject} is not msgpack, or too large: {type(error).__name__}: {error}") from error
 
 
-def check_levels(data: bytes, what: str, levels: int) -> None:
-    """Raise ProtocolError if the data is nested more than `levels` deep, without building any objects.
+def check_levels(data: bytes, subject: str, max_depth: int) -> None:
+    """Raise ProtocolError if the data is nested more than `max_depth` deep, without building any objects.
 
     Damaged data raises msgpack's own exceptions.
     """
-    # Nested one-item lists, which fill msgpack's stack until only `levels` levels are left.
-    filler = b"\x91" * (LEVELS_MAX - levels)
+    # Nested one-item lists, which fill msgpack's stack until only `max_depth` levels are left.
+    filler = b"\x91" * (LEVELS_MAX - max_depth)
     reader = msgpack.Unpacker(max_buffer_size=len(filler) + len(data))
     reader.feed(filler)
     reader.feed(data)
     try:
         reader.skip()
     except msgpack.StackError as error:
-        raise ProtocolError(f"{what} has lists and maps more than {levels} levels deep") from error
+        raise ProtocolError(f"{subject} has lists and maps more than {max_depth} levels deep") from error
 
 
-def _counter(what: str) -> Callable[[Any], Any]:
+def _counter(subject: str) -> Callable[[Any], Any]:
     """Return a msgpack hook that counts the items of all containers, and raises ProtocolError if there are too many."""
-    left = PLACES_MAX
+    remaining_items = PLACES_MAX
 
-    def count(made: Any) -> Any:
-        nonlocal left
-        left -= CONTAINER_PLACES + len(made)
-        if left < 0:
-            raise ProtocolError(f"{what} has lists and maps with more than {PLACES_MAX} places", "send less at once")
-        return made
+    def count_items(container: Any) -> Any:
+        nonlocal remaining_items
+        remaining_items -= CONTAINER_PLACES + len(container)
+        if remaining_items < 0:
+            raise ProtocolError(f"{subject} has lists and maps with more than {PLACES_MAX} places", "send less at once")
+        return container
 
-    return count
+    return count_items

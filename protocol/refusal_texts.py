@@ -26,7 +26,7 @@ SHARED_CALL: Final = (
 
 
 class Fullness(NamedTuple):
-    """Why a queue has refused a batch: it has `held` of at `most` so many messages or bytes, and needs more room."""
+    """Why a queue has refused a batch: it holds `used` of at most `limit` messages or bytes, and needs more room."""
 
     held: int
     most: int
@@ -38,8 +38,8 @@ class Fullness(NamedTuple):
 
 
 def parse_fullness(message: str) -> Fullness | None:
-    found = re.search(r" holds (\d+) of at most (\d+) (\w+): no room for (\d+)", message)
-    return None if found is None else Fullness(int(found[1]), int(found[2]), found[3], int(found[4]))
+    match = re.search(r" holds (\d+) of at most (\d+) (\w+): no room for (\d+)", message)
+    return None if match is None else Fullness(int(match[1]), int(match[2]), match[3], int(match[4]))
 
 
 def describe_large_body(size: int, queue: str, limit: int) -> str:
@@ -58,8 +58,8 @@ def describe_missing(noun: str, name: str) -> str:
 
 def parse_missing(message: str) -> tuple[str, str] | None:
     """Return the noun and the name in a message from `describe_missing`, or None for any other message."""
-    found = re.fullmatch(rf"there is no ({QUEUE_OR_TOPIC}|table|schedule|user|role) '([^']+)'", message)
-    return None if found is None else (found[1], found[2])
+    match = re.fullmatch(rf"there is no ({QUEUE_OR_TOPIC}|table|schedule|user|role) '([^']+)'", message)
+    return None if match is None else (match[1], match[2])
 
 
 def is_queue_missing(message: str) -> bool:
@@ -68,10 +68,10 @@ def is_queue_missing(message: str) -> bool:
 
 def parse_unreadable(message: str) -> str:
     """Return the queue that a consumer cannot read, because it, its group or the right is missing, or else ""."""
-    found = re.search(
+    match = re.search(
         rf"^there is no {QUEUE_OR_TOPIC} '(.+)'|^\w+ (\S+) has no group | may not pull from (\S+)$", message
     )
-    return "" if found is None else found[1] or found[2] or found[3]
+    return "" if match is None else match[1] or match[2] or match[3]
 
 
 def describe_unknown(noun: str, name: object) -> str:
@@ -96,5 +96,5 @@ def cause_of(queue: str, offset: int, status: str) -> str:
 
 def parse_cause(reason: str) -> str | None:
     """Return the id of the failed parent that a cancelled job's reason names, or None if it names no parent."""
-    found = re.match(rf"{PARENT_FAILED}: (\S+/\d+) (?:is|was|has) ", reason)
-    return found and found[1]
+    match = re.match(rf"{PARENT_FAILED}: (\S+/\d+) (?:is|was|has) ", reason)
+    return match and match[1]

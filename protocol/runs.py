@@ -63,26 +63,28 @@ class Run(NamedTuple):
         count = end - first
         if count == self.count:
             return self
+
         if self.sharing != IN_TURN:
             return Run._make((first, count, *self[2:5], self.charged_us * count // self.count, *self[6:]))
-        start_us, stop_us = (self.took_us * (at - self.first) // self.count for at in (first, end))
+
+        start_us, stop_us = (self.took_us * (offset - self.first) // self.count for offset in (first, end))
         return self._replace(first=first, count=count, began_us=self.began_us + start_us, took_us=stop_us - start_us)
 
 
 def within(runs: Sequence[RunFields], first: int, end: int) -> tuple[RunFields, ...]:
     """Return the records of the jobs [first, end). `runs` must be sorted, and must not overlap."""
-    found: list[RunFields] = []
-    for at in range(max(0, bisect_right(runs, first, key=_FIRST) - 1), len(runs)):
-        run = runs[at]
+    records: list[RunFields] = []
+    for index in range(max(0, bisect_right(runs, first, key=_FIRST) - 1), len(runs)):
+        run = runs[index]
         start = run[0]
         stop = run[0] + run[1]
         if start >= end:
             break
         if first <= start and stop <= end:
-            found.append(run)
+            records.append(run)
         elif first < stop:
-            found.append(Run._make(run).part(max(first, start), min(end, stop)))
-    return tuple(found)
+            records.append(Run._make(run).part(max(first, start), min(end, stop)))
+    return tuple(records)
 
 
 class Runs(Kind):
@@ -97,14 +99,17 @@ class Runs(Kind):
 def _is_run(value: Any) -> bool:
     if type(value) is not tuple or len(value) != len(Run._fields):
         return False
+
     first, count, began_us, took_us, sharing, busy_us, cpu_us, memory_bytes, ranks, cores, asked_bytes, host = value
     if type(ranks) is not tuple or type(host) is not str or len(host) > HOST_MAX:
         return False
+
     for number in (first, count, began_us, took_us, sharing, cores, asked_bytes, *ranks):
         if type(number) is not int or not 0 <= number < OFFSET_MAX:
             return False
     for number in (busy_us, cpu_us, memory_bytes):
         if number is not None and (type(number) is not int or not 0 <= number < OFFSET_MAX):
             return False
+
     is_possible = 0 < count <= DELIVERED_MAX and sharing <= SHARED and began_us + took_us < 1 << 57  # the year 6536
     return bool(is_possible and len(ranks) <= (RANKS_MAX if count == 1 else WORKERS_MAX))

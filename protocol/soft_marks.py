@@ -40,6 +40,7 @@ def add_soft_mark(data: bytes) -> bytes:
     outer = _read_header(data, 0)
     if outer is None or outer.longer_code not in _MIDDLE:
         return data
+
     middle_code = _MIDDLE[outer.longer_code]
     if outer.code not in (middle_code, outer.longer_code):
         return _format_header(middle_code, outer.number) + data[outer.end :]
@@ -47,12 +48,13 @@ def add_soft_mark(data: bytes) -> bytes:
     inner = _find_inner_header(data, outer)
     if inner is None:
         return data
-    longer = _format_header(inner.longer_code, inner.number)
-    front = data[: inner.start]
+
+    longer_header = _format_header(inner.longer_code, inner.number)
+    prefix = data[: inner.start]
     if outer.longer_code == EXT32:  # The length of an extension counts bytes.
-        size = outer.number + len(longer) - (inner.end - inner.start)
-        front = _format_header(outer.code if size < 1 << 16 else EXT32, size) + front[outer.end :]
-    return front + longer + data[inner.end :]
+        size = outer.number + len(longer_header) - (inner.end - inner.start)
+        prefix = _format_header(outer.code if size < 1 << 16 else EXT32, size) + prefix[outer.end :]
+    return prefix + longer_header + data[inner.end :]
 
 
 def may_have_soft_mark(data: bytes) -> bool:
@@ -60,6 +62,7 @@ def may_have_soft_mark(data: bytes) -> bool:
     outer = _read_header(data, 0)
     if outer is None or outer.longer_code not in _MIDDLE:
         return False
+
     if outer.number < _NEEDED_FROM.get(outer.code, 0):
         return True
     has_room_outside = outer.code not in (outer.longer_code, _MIDDLE[outer.longer_code])
@@ -92,6 +95,7 @@ def _read_header(data: bytes, start: int) -> _Header | None:
         return _Header(start, end, code, int.from_bytes(data[start + 1 : end], "big"), longer_code)
     if 0xD4 <= code <= 0xD8:  # These codes stand for extensions of 1, 2, 4, 8 and 16 bytes.
         return _Header(start, start + 1, code, 1 << (code - 0xD4), EXT32)
+
     # The other short forms have their number in the code.
     for first, end, longer_code in (0, 0x80, UINT64), (0x80, 0x90, MAP32), (0x90, 0xA0, ARRAY32), (0xA0, 0xC0, STR16):
         if first <= code < end:

@@ -45,9 +45,9 @@ def remember_sources(namespace: Mapping[str, Any]) -> None:
     for name in sys.modules.copy().keys() - _seen:
         _seen.add(name)
         if name.partition(".")[0] not in sys.stdlib_module_names:
-            path = (other := modules.attributes_of(sys.modules.get(name))).get("__file__")
+            path = (module_globals := modules.attributes_of(sys.modules.get(name))).get("__file__")
             if isinstance(path, str) and "site-packages" not in path and modules.is_own(name, path, ""):
-                _source_of(other)
+                _source_of(module_globals)
 
 
 def digests_of(sources: Sources) -> str:
@@ -57,32 +57,35 @@ def digests_of(sources: Sources) -> str:
 
 def parse_digests(digests: str) -> dict[str, str]:
     """Return the digest of each module's text by the digest of its name, given the result of `digests_of`."""
-    parts = (digests[at : at + _LENGTH] for at in range(0, len(digests), _LENGTH))
+    parts = (digests[start : start + _LENGTH] for start in range(0, len(digests), _LENGTH))
     return dict(zip(parts, parts, strict=False))
 
 
 def compare(namespaces: Sequence[Mapping[str, Any]], digests: str) -> Comparison:
     """Compare the modules with these globals, and all that they import. A module that one side lacks is skipped."""
-    theirs = parse_digests(digests)
-    roots = {import_name(each): each for each in namespaces}
-    files = cache(lambda top: dict(modules.files_of(top, top)))
-    found = Comparison(next(iter(roots), ""), {}, [])
-    waiting = [*roots]
+    pool_digests = parse_digests(digests)
+    roots = {import_name(root_globals): root_globals for root_globals in namespaces}
+    list_files = cache(lambda top: dict(modules.files_of(top, top)))
+    comparison = Comparison(next(iter(roots), ""), {}, [])
+
+    pending_names = [*roots]
     seen = set()
-    while waiting:
-        if (name := waiting.pop()) in seen or _digest(name) not in theirs:
+    while pending_names:
+        if (name := pending_names.pop()) in seen or _digest(name) not in pool_digests:
             continue
         seen.add(name)
+
         if namespace := roots.get(name) or modules.attributes_of(sys.modules.get(name)):
-            found.imports.append((namespace, namespace.get("__spec__")))
+            comparison.imports.append((namespace, namespace.get("__spec__")))
             source = _source_of(namespace)
         else:
-            source = modules.read_source(name, files(name.partition(".")[0]).get(name, ""))
+            source = modules.read_source(name, list_files(name.partition(".")[0]).get(name, ""))
+
         if source is not None:
-            if (digest := _digest(text := _essence(source))) != theirs[_digest(name)]:
-                found.changed[name] = digest
-            waiting += _imports_in(text, name if source.is_package else name.rpartition(".")[0], theirs)
-    return found
+            if (digest := _digest(text := _essence(source))) != pool_digests[_digest(name)]:
+                comparison.changed[name] = digest
+            pending_names += _imports_in(text, name if source.is_package else name.rpartition(".")[0], pool_digests)
+    return comparison
 
 
 def _source_of(namespace: Mapping[str, Any]) -> Source | None:
@@ -90,6 +93,7 @@ def _source_of(namespace: Mapping[str, Any]) -> Source | None:
     spec = namespace.get("__spec__")
     if not isinstance(path, str) or not path.endswith(".py"):
         return None
+
     # IPython's `%run` and autoreload replace code without a new spec.
     is_replaced = "IPython" in sys.modules and (spec is None or "IPython.extensions.autoreload" in sys.modules)
     if path not in _imported or _imported[path][0] is not spec or is_replaced:
@@ -97,13 +101,13 @@ def _source_of(namespace: Mapping[str, Any]) -> Source | None:
     return _imported[path][1]
 
 
-def _imports_in(text: str, package: str, known: Mapping[str, str]) -> Iterator[str]:
+def _imports_in(text: str, package: str, pool_digests: Mapping[str, str]) -> Iterator[str]:
     yield from re.findall(_IMPORT_CALLS, text)
-    for dots, module, listed in re.findall(_IMPORTS, re.sub(_COMMENTS, "", text)):
+    for dots, module, imported_names in re.findall(_IMPORTS, re.sub(_COMMENTS, "", text)):
         base = ".".join(filter(None, [dots and package.rsplit(".", len(dots) - 1)[0], module]))
-        for name in re.findall(r"([\w.*]+)(?:\s+as\s+\w+)?", listed):
+        for name in re.findall(r"([\w.*]+)(?:\s+as\s+\w+)?", imported_names):
             if base:
-                yield f"{base}.{name}" if _digest(f"{base}.{name}") in known else base
+                yield f"{base}.{name}" if _digest(f"{base}.{name}") in pool_digests else base
             else:
                 yield from (name, name.partition(".")[0])
 

@@ -31,8 +31,8 @@ class _Item(NamedTuple):
 class Kept:
     """What one program keeps for the jobs of one queue, by name. Any thread may call `release`."""
 
-    def __init__(self, connection: BaseConnection, place: Reference) -> None:
-        self.place = place
+    def __init__(self, connection: BaseConnection, reference: Reference) -> None:
+        self.place = reference
         self._connection = connection
         self._items: dict[str, _Item] = {}
         self._unneeded: list[str] = []  # the keys of the rows that were released
@@ -56,19 +56,22 @@ class Kept:
         files = files_of(self._connection)
         self._epoch = self._epoch or connection.session.epoch
         self.place = self.place._replace(user=(yield from parts.owner_of(connection)))
-        id = f"{self.place.user}/{name}"
+        value_id = f"{self.place.user}/{name}"
+
         if not parts.has_values(connection):
             yield from self.remove_unneeded()
             keys = yield from rows.store(connection, self.place, name, data, rows.KEPT_S + delay_s)
             self._items[name] = _Item(None, keys, time.time() + rows.KEPT_S + delay_s)
             return True
+
         if files is not None and not (is_claimed or files.is_durable):
             files.write(name, [data])
             self._items[name] = _Item({}, [], 0)
             return True
-        claim = {"queue": self.place.queue, "id": id, "size": len(data), "code": is_code, "shared": True}
+
+        claim = {"queue": self.place.queue, "id": value_id, "size": len(data), "code": is_code, "shared": True}
         if not self.ids([name]):
-            parts.count_claim(connection, id)
+            parts.count_claim(connection, value_id)
         self._items[name] = _Item(claim, [], 0)
         try:
             if files is not None:
@@ -100,15 +103,17 @@ class Kept:
         files = files_of(self._connection)
         requests = {name: Request("value_put", item.claim) for name, item in [*self._items.items()] if item.claim}
         yield AllOf([*requests.values()])
-        sizes = {name: int(it.args["size"]) for name, it in requests.items()}
-        lost = [
-            it
-            for it, size in sizes.items()
-            if not (files.has(it, size) if files else requests[it].body["stored"] == size)
+
+        sizes = {name: int(request.args["size"]) for name, request in requests.items()}
+        lost_names = [
+            name
+            for name, size in sizes.items()
+            if not (files.has(name, size) if files else requests[name].body["stored"] == size)
         ]
-        self.release(lost)
+
+        self.release(lost_names)
         self._epoch = epoch
-        return lost
+        return lost_names
 
     def release(self, names: Iterable[str]) -> None:
         """Stop keeping these names. The broker keeps a value while a job holds it."""

@@ -60,12 +60,12 @@ class Program:
     the program imports or reloads a module, or when a variable or file that is listed in `env` or `files` changes.
     """
 
-    def __init__(self, connection: BaseConnection, queue: str, wishes: Wishes) -> None:
+    def __init__(self, connection: BaseConnection, queue: str, settings: Wishes) -> None:
         self.kept = Kept(connection, Reference(queue, "", os.urandom(6).hex(), "", ""))
         self.initializer = b""
         self.initial_values: list[str] = []  # the names of the initializer's large values
         self.is_refused = False  # true if the broker refuses to store this client's bundles
-        self._wishes = wishes
+        self._wishes = settings
         self.directory = os.getcwd()
         self._modules: dict[str, ModuleType] = {}
         self._loaded: Sources = {}
@@ -91,10 +91,11 @@ class Program:
         Raises InvalidArgument if a variable or file that is listed in `env` or `files` is missing, and TooLarge if the
         bundle is too large.
         """
-        is_due = time.monotonic() >= self._look_s or not self._names.issuperset(names)
+        is_scan_due = time.monotonic() >= self._look_s or not self._names.issuperset(names)
         is_reloaded = not all(map(is_, self._specs, map(_SPEC, self._modules.values())))
+
         bundle = self._bundle
-        if bundle is None or is_due or is_reloaded or self._seen != self._quick_look():
+        if bundle is None or is_scan_due or is_reloaded or self._seen != self._quick_look():
             bundle = self._collect(names)
         if has_script and bundle.script is None and (main := script()) is not None:
             bundle = bundle._replace(script=main._replace(text=definitions_in(main.text)))
@@ -120,6 +121,7 @@ class Program:
         data = (self._without_secrets(bundle) if has_sources else only_digests(bundle.modules)).pack()
         _check_size(len(data))
         digest = digest_of(data)
+
         try:
             yield from self.kept.add(digest, data, delay_s, is_code=True, is_claimed=False)
         except _REFUSALS as error:
@@ -129,6 +131,7 @@ class Program:
             self._header = {}
             log.warning("the code of this program cannot be sent, so pools run their own files: %s", error)
             return self._header
+
         reference = self.kept.place._replace(digest=digest, version=bundle.version if has_sources else "")
         self._header = self.listing({BUNDLE: str(reference)}, [digest, *self.initial_values])
         self._stored = (bundle, has_sources)
@@ -170,6 +173,7 @@ class Program:
         bundle = self.look([str(getattr(function, "__module__", "")), *imported])
         if not self.has_modules:
             return {}
+
         queue = self.kept.place.queue
         has_sources = is_pickled or may_take_code((yield from pool_offers(queue)), queue)
         return (yield from self._stored_header(bundle, has_sources, delay_of(options)))
@@ -216,32 +220,37 @@ class Program:
         return len(sys.modules), autoreload.times_of(self._modules), variables, stamps, self.initializer
 
     def _collect(self, names: Collection[str]) -> Bundle:
-        wishes = self._wishes
-        before = self._bundle
+        settings = self._wishes
+        previous = self._bundle
+
         self._modules = loaded_modules()
         self._specs = [*map(_SPEC, self._modules.values())]
         loaded = sources_of(self._modules) | self._extra
-        if before is None or loaded != self._loaded or not self._names.issuperset(names):
+        if previous is None or loaded != self._loaded or not self._names.issuperset(names):
             self._names.update(names)
             self._loaded, self._sources = loaded, reachable(loaded, self._names, self._sources)
-        self._files = matching_files(wishes.files, self.directory)
-        seen = self._seen
+
+        self._files = matching_files(settings.files, self.directory)
+        previous_stamps = self._seen
         self._seen = self._quick_look()
-        if before is None:
+
+        if previous is None:
             bundle = self._first_bundle()
-        elif self._sources != before.modules:
-            bundle = before._replace(modules=self._sources, path=tuple(own_path()), libraries=self._libraries())
+        elif self._sources != previous.modules:
+            bundle = previous._replace(modules=self._sources, path=tuple(own_path()), libraries=self._libraries())
         else:
-            bundle = before
-        if seen != self._seen:
-            variables = {**dict(bundle.variables), **named_variables(wishes.env)}
+            bundle = previous
+
+        if previous_stamps != self._seen:
+            variables = {**dict(bundle.variables), **named_variables(settings.env)}
             files = _contents(self._files)
             bundle = bundle._replace(variables=tuple(variables.items()), files=files, initializer=self.initializer)
+
         self._look_s = time.monotonic() + LOOK_S
-        return before if before is not None and bundle == before else bundle
+        return previous if previous is not None and bundle == previous else bundle
 
     def _first_bundle(self) -> Bundle:
-        wishes = self._wishes
+        settings = self._wishes
         return Bundle(
             self._sources,
             directory=self.directory,
@@ -251,9 +260,9 @@ class Program:
             needed=tuple(sorted({name.partition(".")[0] for name in self._names if name in self._sources})),
             libraries=self._libraries(),
             log_level=logging.getLogger().level,
-            is_isolated=wishes.is_isolated,
-            only_for=self.kept.place.program if wishes.is_exclusive else "",
-            is_local=wishes.inherited is not None,
+            is_isolated=settings.is_isolated,
+            only_for=self.kept.place.program if settings.is_exclusive else "",
+            is_local=settings.inherited is not None,
         )
 
     def _libraries(self) -> tuple[tuple[str, str], ...]:
@@ -262,14 +271,16 @@ class Program:
 
 def delay_of(options: Mapping[str, Any]) -> float:
     """Return the longest delay that jobs with these options have, in seconds."""
-    delays = [duration_ms(each, "delay") / 1000 for each in _values(options, "delay")]
-    dues = [moment_ms(each, "due") / 1000 - time.time() for each in _values(options, "due")]
+    delays = [duration_ms(delay, "delay") / 1000 for delay in _values(options, "delay")]
+    dues = [moment_ms(due_time, "due") / 1000 - time.time() for due_time in _values(options, "due")]
     return max([0.0, *delays, *dues])
 
 
 def _values(options: Mapping[str, Any], name: str) -> list[Any]:
-    several = options.get(f"{name}s")
-    return [each for each in (options.get(name), *(() if several is None else several)) if each is not None]
+    per_job_values = options.get(f"{name}s")
+    return [
+        value for value in (options.get(name), *(() if per_job_values is None else per_job_values)) if value is not None
+    ]
 
 
 def may_take_code(offers: Sequence[PoolOffer], queue: str) -> bool:
@@ -278,19 +289,21 @@ def may_take_code(offers: Sequence[PoolOffer], queue: str) -> bool:
 
     With an older broker, pools do not announce their tasks, so the answer depends on the modules that they allow.
     """
-    return not offers or any((queue, BUNDLED) in it.runs or EVERYTHING in it.info.tasks.split() for it in offers)
+    return not offers or any(
+        (queue, BUNDLED) in offer.runs or EVERYTHING in offer.info.tasks.split() for offer in offers
+    )
 
 
 def _contents(paths: Sequence[str]) -> tuple[Source, ...]:
     _check_size(sum(size for _, _, size in map(stamp_of, paths)))
-    found = []
+    sources = []
     for path in paths:
         try:
             with open(path, "rb") as file:
-                found.append(Source(path, file.read()))
+                sources.append(Source(path, file.read()))
         except OSError as error:
             raise InvalidArgument(f"files names {path}, which cannot be read: {error.strerror}") from error
-    return tuple(found)
+    return tuple(sources)
 
 
 def _check_size(size: int) -> None:

@@ -23,25 +23,27 @@ KEPT_DAYS: Final = 30
 KEPT_S: Final = KEPT_DAYS * 86_400
 
 
-def store(connection: BaseConnection, place: Reference, digest: str, data: Buffer, kept_s: float) -> Steps[list[str]]:
+def store(
+    connection: BaseConnection, reference: Reference, digest: str, data: Buffer, ttl_s: float
+) -> Steps[list[str]]:
     """Store `data` as rows of the queue's code table, and return their keys. A missing table is created."""
-    size = min(ROW_BYTES, connection.session.max_message * 3 // 4)
+    row_size = min(ROW_BYTES, connection.session.max_message * 3 // 4)
     keys = []
 
-    for number, start in enumerate(range(0, len(data), size)):
-        key = f"{place.prefix(digest)}{number:08d}"
-        yield from put(connection, place.table, key, bytes(data[start : start + size]), kept_s)
+    for number, start in enumerate(range(0, len(data), row_size)):
+        key = f"{reference.prefix(digest)}{number:08d}"
+        yield from put(connection, reference.table, key, bytes(data[start : start + row_size]), ttl_s)
         keys.append(key)
     return keys
 
 
-def put(connection: BaseConnection, table: str, key: str, value: Any, kept_s: float) -> Steps[None]:
+def put(connection: BaseConnection, table: str, key: str, value: Any, ttl_s: float) -> Steps[None]:
     """Write one row, and create the table if it is missing."""
     from ..tables.transaction import BaseTransaction
 
     def write() -> Steps[None]:
         transaction = BaseTransaction(connection)
-        transaction.put(table, key, value, ttl=min(kept_s, DELAY_MAX_MS / 1000))
+        transaction.put(table, key, value, ttl=min(ttl_s, DELAY_MAX_MS / 1000))
         return transaction._commit()
 
     try:
@@ -73,29 +75,33 @@ def remove(connection: BaseConnection, table: str, keys: Sequence[str]) -> Steps
         yield from transaction._commit()
 
 
-def fetch(connection: BaseConnection, place: Reference, digest: str, write: Callable[[bytes], object]) -> Steps[None]:
+def fetch(
+    connection: BaseConnection, reference: Reference, digest: str, write: Callable[[bytes], object]
+) -> Steps[None]:
     """Read the stored value with the hash `digest`, and pass it to `write` row by row.
 
     Raises InvalidArgument if the value is gone or does not match the hash.
     """
     from ..tables.rows import Scan
 
-    scan = Scan(connection, place.table, place.prefix(digest), "", False, None)
-    found = sha256()
+    scan = Scan(connection, reference.table, reference.prefix(digest), "", False, None)
+    hasher = sha256()
     size = 0
     with suppress(NotFound):
         while not scan.over:
             for row in (yield from scan.more()):
                 part = row.value if isinstance(row.value, bytes) else b"?"
-                found.update(part)
+                hasher.update(part)
                 write(part)
                 size += len(part)
+
     if not size:
         raise InvalidArgument(
-            f"the code or data of this job is no longer in the table {place.table}",
+            f"the code or data of this job is no longer in the table {reference.table}",
             f"it is kept for {KEPT_DAYS} days, or until its executor shuts down without a failure: submit it again",
         )
-    if not found.hexdigest().startswith(digest):
+    if not hasher.hexdigest().startswith(digest):
         raise InvalidArgument(
-            f"the code or data of this job in the table {place.table} does not match its digest", "submit the job again"
+            f"the code or data of this job in the table {reference.table} does not match its digest",
+            "submit the job again",
         )

@@ -124,18 +124,18 @@ class AsyncConnection(BaseConnection):
                 try:
                     if type(step) is Submission:  # This shortcut is safe because a cancelled task leaves its job alone.
                         await self._submit(step)
-                        answer: object = self._read(step)
+                        step_result: object = self._read(step)
                     else:
-                        answer = await self._take(step)
+                        step_result = await self._take(step)
                 except GeneratorExit:  # the event loop has shut down, so nothing can be awaited
                     steps.close()
                     raise
                 except BaseException as error:
                     step = raise_in(steps, error)
                 else:
-                    step = steps.send(answer)
-        except StopIteration as end:
-            result: T = end.value
+                    step = steps.send(step_result)
+        except StopIteration as stop:
+            result: T = stop.value
             return result
 
     async def close(self) -> None:
@@ -168,12 +168,14 @@ class AsyncConnection(BaseConnection):
     def _submit(self, job: Submission) -> asyncio.Future[None]:
         if self.dead is not None:
             raise self.dead
+
         future = self._loop.create_future()
         job.then = lambda _: _set_done(future)
         self.limit(job)
         self.ask(job)
-        merged = self.session.held.get(job.args["queue"])
-        if merged is not None and len(merged.members) == EARLY_JOBS:
+
+        held_batch = self.session.held.get(job.args["queue"])
+        if held_batch is not None and len(held_batch.members) == EARLY_JOBS:
             self.session.send_held(job.asked_ms)
             self._io_loop.send(job.asked_ms)
         return future
@@ -185,6 +187,7 @@ class AsyncConnection(BaseConnection):
             self.check()
             if end_s is not None and self._loop.time() >= end_s:
                 return False
+
             future = self._loop.create_future()
             timer = None if end_s is None else self._loop.call_at(end_s, _set_done, future)
             self._waiters[future] = ready
@@ -200,24 +203,26 @@ class AsyncConnection(BaseConnection):
         """Send all requests at once and wait for all answers. Raises the first error."""
         self.check()
         future = self._loop.create_future()
-        left = len(requests)
+        unanswered_count = len(requests)
 
-        def answered(_: Request) -> None:
-            nonlocal left
-            left -= 1
-            if not left:
+        def on_answer(_: Request) -> None:
+            nonlocal unanswered_count
+            unanswered_count -= 1
+            if not unanswered_count:
                 _set_done(future)
 
         for request in requests:
-            request.then = answered
+            request.then = on_answer
             self.limit(request)
             self.ask(request)
+
         try:
-            if left:
+            if unanswered_count:
                 await future
         except BaseException:
             self._forget(requests)
             raise
+
         for request in requests:
             self._read(request)
 
@@ -232,18 +237,18 @@ class AsyncConnection(BaseConnection):
 
     def _orphaned(self, request: Request) -> None:
         if request.orphaned is not None and request.error is None:
-            for more in request.orphaned(request):
-                self.ask(more)
+            for undo_request in request.orphaned(request):
+                self.ask(undo_request)
 
     def _end_wait(self, request: Request) -> None:
         self.session.end_wait(request, self.now_ms())
         if not self._io_loop.is_running:
             self._turn_soon()
 
-    def _from_anywhere(self, do: Callable[[], None]) -> None:
+    def _from_anywhere(self, callback: Callable[[], None]) -> None:
         """Schedule a function in the event loop. This is safe from other threads and from signal handlers."""
         if self.dead is None:
-            self._loop.call_soon_threadsafe(do)
+            self._loop.call_soon_threadsafe(callback)
 
     # -- turns -----------------------------------------------------------------------------------------------------
 
@@ -258,14 +263,15 @@ class AsyncConnection(BaseConnection):
             self._soon = None
         if self.dead is not None:
             return
+
         try:
             now_ms = self._turned_ms = self.now_ms()
             if socket is not None:
                 self._io_loop.read_events(socket, now_ms)
-            changed = self._io_loop.turn(now_ms)
+            has_changed = self._io_loop.turn(now_ms)
             self._watch()
             self._set_timer()
-            if changed:
+            if has_changed:
                 self._wake()
         except BaseException as error:
             # Nothing would receive replies or renew leases any more, so make every call fail rather than hang.
@@ -302,9 +308,9 @@ class AsyncConnection(BaseConnection):
         socket = self._io_loop.socket
         if socket is not None and socket not in self._polled:
             self._polled.append(socket)
-            messages, *events = socket.fds
-            self._loop.add_reader(messages, self._turn)
-            for fd in events:
+            message_fd, *event_fds = socket.fds
+            self._loop.add_reader(message_fd, self._turn)
+            for fd in event_fds:
                 self._loop.add_reader(fd, self._turn, socket)
 
     def _unwatch(self, socket: NodeSocket) -> None:
@@ -321,6 +327,7 @@ class AsyncConnection(BaseConnection):
             if handle is not None:
                 handle.cancel()
         self._soon = self._timer = None
+
         try:
             self.session.close(error)
             self._io_loop.turn(self.now_ms())

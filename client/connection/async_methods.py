@@ -62,8 +62,8 @@ def awaited(method: Callable[..., Any], result: Any = None) -> Any:
     """Wrap a synchronous method as a coroutine function. `result` overrides its return annotation."""
 
     async def call(self: Any, *args: Any, **kwargs: Any) -> Any:
-        given = method(self, *args, **kwargs)
-        return await given if type(given) is CoroutineType else given
+        returned_value = method(self, *args, **kwargs)
+        return await returned_value if type(returned_value) is CoroutineType else returned_value
 
     return own(method, call, result)
 
@@ -78,13 +78,13 @@ def opened(method: Callable[Concatenate[Any, P], object], result: type[T]) -> Ca
     return opening
 
 
-def own(method: Callable[..., Any], call: Any, result: Any) -> Any:
-    """Give `call` the name, parameters and docstring of `method`."""
-    wraps(method)(call)
-    call.__qualname__ = f"Async{method.__qualname__}"
+def own(method: Callable[..., Any], wrapper: Any, result: Any) -> Any:
+    """Give `wrapper` the name, parameters and docstring of `method`."""
+    wraps(method)(wrapper)
+    wrapper.__qualname__ = f"Async{method.__qualname__}"
     if result is not None:
-        call.__annotations__ = {**method.__annotations__, "return": result}
-    return call
+        wrapper.__annotations__ = {**method.__annotations__, "return": result}
+    return wrapper
 
 
 class Opening(Generic[T]):
@@ -102,14 +102,14 @@ class Opening(Generic[T]):
         return self._begin().__await__()
 
     async def _begin(self) -> T:
-        given = self._open()
-        thing: T = await given if type(given) is CoroutineType else given
-        return thing
+        returned_value = self._open()
+        resource: T = await returned_value if type(returned_value) is CoroutineType else returned_value
+        return resource
 
     async def __aenter__(self) -> T:
-        self._thing = await (await self._begin()).__aenter__()  # type: ignore[attr-defined]  # only such things are opened
-        thing: T = self._thing
-        return thing
+        self._thing = await (await self._begin()).__aenter__()  # type: ignore[attr-defined]
+        resource: T = self._thing
+        return resource
 
     async def __aexit__(
         self, error_type: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -117,8 +117,8 @@ class Opening(Generic[T]):
         await self._thing.__aexit__(error_type, error, trace)
 
     async def __aiter__(self) -> AsyncIterator[Any]:
-        async for each in await self._begin():  # type: ignore[attr-defined]  # only such things are opened
-            yield each
+        async for item in await self._begin():  # type: ignore[attr-defined]  # Only streams are iterated.
+            yield item
 
 
 class AsyncClosing:
@@ -130,18 +130,18 @@ class AsyncClosing:
     async def __aexit__(
         self, error_type: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        this: Any = self
+        closable: Any = self
         try:
-            await this.close()
-        except PenstockError as exception:
-            raise_or_log(exception, error, this._name())
+            await closable.close()
+        except PenstockError as close_error:
+            raise_or_log(close_error, error, closable._name())
 
 
 def like(method: Callable[..., Any]) -> Callable[[F], F]:
     """Return a decorator that copies the docstring of `method` to another function."""
 
-    def documented(own: F) -> F:
-        own.__doc__ = method.__doc__
-        return own
+    def decorate(function: F) -> F:
+        function.__doc__ = method.__doc__
+        return function
 
-    return documented
+    return decorate

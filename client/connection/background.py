@@ -45,6 +45,7 @@ class Background:
         except StopIteration:
             self._end()
             return
+
         if isinstance(step, Request):
             step.then = self._answered
             connection.limit(step)

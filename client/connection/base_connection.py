@@ -73,14 +73,18 @@ class BaseConnection(ABC):
         self.compared_rates: set[tuple[str, str]] = set()  # the (queue, rate) pairs that were checked at submission
         self.user_name = ""  # the owner of this client's large values, once it is known
         self.claims: Counter[str] = Counter()  # how many parts of the program need the claim on each large value
-        known = None if credentials is None else credentials.token.address
-        self.session = Session(endpoints, hello, retry_for_ms, random.Random(), self.now_ms(), known, network_id())
+        token_address = None if credentials is None else credentials.token.address
+
+        self.session = Session(
+            endpoints, hello, retry_for_ms, random.Random(), self.now_ms(), token_address, network_id()
+        )
         self.credentials = credentials
         self.tracing: Tracing | None = None  # None if tracing is off
         self.tracker: object = None  # None until the client has a consumer; `find_tracker` gives it its type
         self._endpoints, self._hello = list(endpoints), dict(hello)
         self.name: str = self._hello.get("client", "")
         self._local: Self | None = None
+
         self._io_loop = IoLoop(self.session, credentials)
         self._io_loop.ssh_logins.may_ask = retry_for_ms >= ASKING_MS
         self._io_loop.logs_outages = retry_for_ms == FOREVER_MS
@@ -128,10 +132,12 @@ class BaseConnection(ABC):
         request = Request("ping", {})
         self.limit(request)
         self.tell(request)
+
         if self.retry_for_ms >= PATIENT_MS and not (yield Wait(lambda: request.done, SILENT_S)):
             is_endless = self.retry_for_ms >= ENDLESS_MS
             how_long = "until the broker is back" if is_endless else f"up to {self.retry_for_ms / 1000:g} s"
             log.warning("%s yet: waiting %s", self.session.missing, how_long)
+
         yield Wait(lambda: request.done)
         request.error = self._io_loop.ssh_logins.explained(request.error)
         self._read(request)
@@ -167,12 +173,14 @@ class BaseConnection(ABC):
             return
         if self.has_patient_waits and request.wait_ms and not request.counted:
             request.outage_ms = LONG_OUTAGE_MS
+
         slack_ms = IMPATIENT_SLACK_MS if self.is_impatient else CALL_SLACK_MS
-        patience_ms = max(self.retry_for_ms, request.outage_ms) + slack_ms
-        if not 0 < request.patience_ms < patience_ms:
-            request.patience_ms = patience_ms
-        limit_ms = self.now_ms() + request.wait_ms + request.patience_ms
-        request.deadline_ms = limit_ms if request.deadline_ms is None else min(request.deadline_ms, limit_ms)
+        timeout_ms = max(self.retry_for_ms, request.outage_ms) + slack_ms
+        if not 0 < request.patience_ms < timeout_ms:
+            request.patience_ms = timeout_ms
+
+        deadline_ms = self.now_ms() + request.wait_ms + request.patience_ms
+        request.deadline_ms = deadline_ms if request.deadline_ms is None else min(request.deadline_ms, deadline_ms)
 
     def _read(self, request: Request) -> Request:
         """Return an answered request, or raise its error.

@@ -31,15 +31,15 @@ class Closing(ABC):
     ) -> None:
         try:
             self.close()
-        except PenstockError as exception:
-            raise_or_log(exception, error, self._name())
+        except PenstockError as close_error:
+            raise_or_log(close_error, error, self._name())
 
 
-def raise_or_log(exception: PenstockError, error: BaseException | None, name: str) -> None:
-    """Raise `exception`, which occurred while closing an object at the end of a `with` block.
+def raise_or_log(close_error: PenstockError, block_error: BaseException | None, name: str) -> None:
+    """Raise `close_error`, which occurred while closing an object at the end of a `with` block.
 
-    If the block itself has raised `error`, only log `exception`, so that it does not hide `error`.
+    If the block itself has raised `block_error`, only log `close_error`, so that it does not hide `block_error`.
     """
-    if error is None:
-        raise exception
-    log.warning("closing %s: %s", name, exception)
+    if block_error is None:
+        raise close_error
+    log.warning("closing %s: %s", name, close_error)

@@ -68,6 +68,7 @@ class Connection(BaseConnection):
         self._io_sleeps = False
         self._io_rests = False  # true while the background thread relies on being woken if there is work for it
         self._io_looks_ms = 0  # when the background thread next checks whether it must take over the I/O
+
         self._wake_app, self._wake_io = new_wakeup(), new_wakeup()
         self._polls: dict[Wakeup, Poll] = {}  # cached, since creating a poll object costs as much as using it
         self._io = threading.Thread(target=self._run_io_thread, name="penstock-io", daemon=True)
@@ -94,8 +95,10 @@ class Connection(BaseConnection):
         session.ask(request, now_ms)
         if request.deadline_ms is not None:
             self.hurry(request.deadline_ms)
+
         if io_loop.is_running:
             return
+
         # the first outstanding request starts the check for an unresponsive node
         if is_first and session.state is READY:
             if now_ms + session.check_ms < io_loop.tick_ms:
@@ -123,13 +126,13 @@ class Connection(BaseConnection):
             step = next(steps)
             while True:
                 try:
-                    answer = self.do(step) if type(step) in _AWAITED else self._take(step)  # type: ignore[arg-type]
+                    step_result = self.do(step) if type(step) in _AWAITED else self._take(step)  # type: ignore[arg-type]
                 except BaseException as error:
                     step = raise_in(steps, error)
                 else:
-                    step = steps.send(answer)
-        except StopIteration as end:
-            result: T = end.value
+                    step = steps.send(step_result)
+        except StopIteration as stop:
+            result: T = stop.value
             return result
 
     def _take(self, step: Step) -> object:
@@ -152,14 +155,14 @@ class Connection(BaseConnection):
         The caller must hold the lock exactly once, because it is released while this thread polls.
         """
         deadline_ms = None if timeout_s is None else self.now_ms() + math.ceil(timeout_s * 1000)
-        me = threading.get_ident()
+        thread_id = threading.get_ident()
         while not ready():
             if self.dead is not None:
                 raise self.dead
-            # If this thread is already doing the I/O (`_leader == me`), the caller is a signal handler that has
+            # If this thread is already doing the I/O (`_leader == thread_id`), the caller is a signal handler that has
             # interrupted it. The handler must then do the I/O itself.
-            if self._leader is None or self._leader in (me, self._io_ident):
-                outcome = self._lead(me, ready, deadline_ms)
+            if self._leader is None or self._leader in (thread_id, self._io_ident):
+                outcome = self._lead(thread_id, ready, deadline_ms)
                 if outcome is not None:
                     return outcome
             elif not self._follow(deadline_ms):
@@ -233,57 +236,61 @@ class Connection(BaseConnection):
 
     # -- the leader ------------------------------------------------------------------------------------------------
 
-    def _lead(self, me: int, ready: Callable[[], object], deadline_ms: int | None) -> bool | None:
+    def _lead(self, thread_id: int, ready: Callable[[], object], deadline_ms: int | None) -> bool | None:
         """Do the I/O until `ready()`. The lock must be held, and is released while polling.
 
         Returns True when ready, False after the deadline, and None if another thread took over or the connection
         closed.
         """
-        is_io = me == self._io_ident
-        if self._leader is not None and self._leader != me:
+        is_io_thread = thread_id == self._io_ident
+        if self._leader is not None and self._leader != thread_id:
             self._wake_io.set()
-        wakeup = self._wake_io if is_io else self._wake_app
-        nested = self._leader == me
-        self._leader = me
+        wakeup = self._wake_io if is_io_thread else self._wake_app
+        is_nested = self._leader == thread_id
+        self._leader = thread_id
+
         try:
-            changed = self._turn()
-            if not nested:
+            has_changed = self._turn()
+            if not is_nested:
                 self._led_since_ms = self._turn_ms
-            while self._leader == me and self.dead is None:
-                if changed and ready():
+            while self._leader == thread_id and self.dead is None:
+                if has_changed and ready():
                     return True
+
                 end_ms = self._io_loop.tick_ms
                 if deadline_ms is not None:
                     if deadline_ms <= self._turn_ms:
                         return False
                     end_ms = min(end_ms, deadline_ms)
                 timeout_ms = end_ms - self._turn_ms if end_ms > self._turn_ms else 0
+
                 socket = self._io_loop.socket
                 # A poll object is not reentrant, so a nested call from a signal handler gets a new poll object.
-                poll = self._new_poll(wakeup) if nested or wakeup not in self._polls else self._polls[wakeup]
+                poll = self._new_poll(wakeup) if is_nested or wakeup not in self._polls else self._polls[wakeup]
                 self.lock.release()
                 try:
                     readable = poll.poll(timeout_ms)
                 finally:
                     self.lock.acquire()
-                woken = self._read_events(readable, socket, wakeup)
-                changed = self._turn() or woken
-                if self._leader != me:
+
+                was_woken = self._read_events(readable, socket, wakeup)
+                has_changed = self._turn() or was_woken
+                if self._leader != thread_id:
                     self._wake_leader()  # another thread has taken over the I/O, and its reply may just have arrived
-                if is_io and self._turn_ms - self._used_ms < USED_MS:
+                if is_io_thread and self._turn_ms - self._used_ms < USED_MS:
                     break
         finally:
-            if nested:
+            if is_nested:
                 wakeup.set()  # the wait that the signal handler interrupted may be over, so make it check again
-            elif self._leader == me:
-                self._leave(is_io)
+            elif self._leader == thread_id:
+                self._leave(is_io_thread)
         return None
 
-    def _leave(self, is_io: bool) -> None:
+    def _leave(self, is_io_thread: bool) -> None:
         self._leader = None
         if self._followers:
             self._changed.notify_all()
-        if not is_io:
+        if not is_io_thread:
             self._used_ms = self._turn_ms
             self._led = True
             self._end_rest()
@@ -296,12 +303,13 @@ class Connection(BaseConnection):
 
         Return False after the deadline. The lock must be held.
         """
-        left_ms = None if deadline_ms is None else deadline_ms - self.now_ms()
-        if left_ms is not None and left_ms <= 0:
+        remaining_ms = None if deadline_ms is None else deadline_ms - self.now_ms()
+        if remaining_ms is not None and remaining_ms <= 0:
             return False
+
         self._followers += 1
         try:
-            self._changed.wait(None if left_ms is None else left_ms / 1000)
+            self._changed.wait(None if remaining_ms is None else remaining_ms / 1000)
         finally:
             self._followers -= 1
         return True
@@ -315,14 +323,14 @@ class Connection(BaseConnection):
 
     def _read_events(self, readable: list[tuple[int, int]], socket: NodeSocket | None, wakeup: Wakeup) -> bool:
         """Handle wake-ups and connection events after a poll. Return whether `wakeup` was set."""
-        woken = False
+        was_woken = False
         for fd, _ in readable:
             if fd == wakeup.fd:
                 wakeup.clear()
-                woken = True
+                was_woken = True
             elif socket is not None and fd in socket.fds[1:]:
                 self._io_loop.read_events(socket, self.now_ms())
-        return woken
+        return was_woken
 
     def _turn(self) -> bool:
         """Send, receive, and run timers.
@@ -331,14 +339,14 @@ class Connection(BaseConnection):
         """
         io_loop = self._io_loop
         self._turn_ms = now_ms = Real.monotonic_ns() // NS_PER_MS
-        changed = io_loop.turn(now_ms)
+        has_changed = io_loop.turn(now_ms)
         if io_loop.socket is not self._polled:
             self._polled = io_loop.socket
             self._polls.clear()
             self._wake_leader()  # the thread that does the I/O is still polling the old, closed socket
-        if changed and self._followers:
+        if has_changed and self._followers:
             self._changed.notify_all()
-        return changed
+        return has_changed
 
     def _turn_for_others(self) -> None:
         """Send and receive once, although another thread may be doing the I/O, and wake that thread if needed.
@@ -377,19 +385,21 @@ class Connection(BaseConnection):
         Return how many milliseconds to sleep afterwards, or None to sleep until the other thread stops doing the I/O.
         """
         now_ms = self.now_ms()
-        led = self._led
+        has_other_led = self._led
         self._led = False
+
         rest_ms = min(self._used_ms + REST_MS, self._io_loop.tick_ms) - now_ms
         is_idle = self.session.state is READY and not (self.session.outstanding or self.timers)
         self._io_rests = is_idle and self._leader is None and rest_ms > 0
         if self._io_rests:
             return rest_ms
+
         if self._leader is None and now_ms - self._used_ms >= USED_MS:
             self._lead(threading.get_ident(), lambda: False, None)
         elif self._leader is not None and now_ms - self._led_since_ms > LONG_LEAD_MS:
             self._io_sleeps = True
             return None
-        elif led:
+        elif has_other_led:
             return min(2 * sleep_ms, SLEEP_MAX_MS)
         return USED_MS
 

@@ -71,24 +71,26 @@ def mismatch(endpoint: str, credentials: Credentials | None, greeting: bytes | N
     """
     mechanism = mechanism_of(endpoint) if greeting is None else _mechanism_in(greeting)
     if credentials is None and mechanism == "CURVE":
-        how = (
+        login_command = (
             f"penstock login {shlex.quote(endpoint)} --user NAME"
             if is_ssh(endpoint)
             else "penstock login ADDRESS --user NAME (`penstock address` shows the address on that machine)"
         )
         return Unauthenticated(
             f"the node at {endpoint} takes encrypted connections only",
-            f"log in: {how}, or give a token that is newer than this node: PENSTOCK_TOKEN_FILE",
+            f"log in: {login_command}, or give a token that is newer than this node: PENSTOCK_TOKEN_FILE",
         )
+
     if credentials is not None and mechanism == "NULL":
         return Unauthenticated(f"the node at {endpoint} has no users", "connect without a token")
     if credentials is None or mechanism != "CURVE":
         return None
+
     credentials.broken[endpoint] += 1
     if credentials.broken[endpoint] >= BROKEN_MAX:
-        who = credentials.name.removeprefix("the key of ")
+        key_owner = credentials.name.removeprefix("the key of ")
         return Unauthenticated(
-            f"{endpoint} answers, but does not have the key that {who} expects",
+            f"{endpoint} answers, but does not have the key that {key_owner} expects",
             "compare with `penstock address` on that machine; do not continue if nobody changed it",
         )
     return None
@@ -96,12 +98,12 @@ def mismatch(endpoint: str, credentials: Credentials | None, greeting: bytes | N
 
 def mechanism_of(endpoint: str) -> str:
     """Return the name of a node's security mechanism, or "" if the node does not answer."""
-    answer = b""
+    greeting = b""
     with contextlib.suppress(OSError), plain_socket(endpoint) as node:
         node.sendall(GREETING)
-        while len(answer) < GREETING_BYTES and (part := node.recv(GREETING_BYTES - len(answer))):
-            answer += part
-    return _mechanism_in(answer)
+        while len(greeting) < GREETING_BYTES and (part := node.recv(GREETING_BYTES - len(greeting))):
+            greeting += part
+    return _mechanism_in(greeting)
 
 
 def _mechanism_in(greeting: bytes) -> str:

@@ -14,9 +14,9 @@ _pid = getpid()
 _locks: dict[int, threading.Lock] = {}  # Each process has its own, because a thread of the parent may have held one.
 
 
-def after_fork_in_child(act: Callable[[], object]) -> None:
+def after_fork_in_child(handler: Callable[[], object]) -> None:
     """Register a function to run in the child after each fork."""
-    _handlers.append(act)
+    _handlers.append(handler)
 
 
 def notice_fork() -> None:
@@ -25,8 +25,8 @@ def notice_fork() -> None:
     if (pid := getpid()) != _pid:
         with _locks.setdefault(pid, threading.Lock()):
             if pid != _pid:
-                for act in _handlers:
-                    act()
+                for handler in _handlers:
+                    handler()
                 _pid = pid
         _locks.pop(pid, None)
 

@@ -70,42 +70,48 @@ class IoLoop:
         Returns whether a request was answered or a timer ran. If so, a waiting thread or task may be able to continue.
         """
         session = self._session
-        changed = False
+        has_changed = False
         self.is_running = True
         try:
             if now_ms >= self.tick_ms or session.state is not READY:
                 self._run_timers(now_ms)
-                changed = True
+                has_changed = True
+
             # A ZeroMQ socket's file descriptor signals again only after the socket has been drained, and any use of the
             # socket may consume the signal. So each send is followed by a check for messages.
-            unread = True
-            while unread or session.sends or session.finished or session.link != self._link or self.ended_waits:
+            may_have_replies = True
+            while (
+                may_have_replies or session.sends or session.finished or session.link != self._link or self.ended_waits
+            ):
                 while self.ended_waits:
                     session.end_wait(self.ended_waits.pop(), now_ms)
                 if session.link != self._link:
                     self._reconnect(now_ms)
+
                 if session.held:
                     session.send_held(now_ms)
                 if session.sends:
                     self.send(now_ms)
-                    unread = True
-                if unread and self.socket is not None:
+                    may_have_replies = True
+                if may_have_replies and self.socket is not None:
                     self._receive(self.socket, now_ms)
-                unread = False
+                may_have_replies = False
+
                 if session.epoch != self._epoch:
                     self._renew_epoch()
                 if session.finished:
-                    changed = True
+                    has_changed = True
                     finished = session.finished
                     session.finished = []
                     for request in finished:
                         if request.then is not None:
                             request.then(request)
+
                 if session.held:
                     session.send_held(now_ms)
         finally:
             self.is_running = False
-        return changed
+        return has_changed
 
     def send(self, now_ms: int) -> None:
         """Send the session's pending messages without receiving anything."""
@@ -113,6 +119,7 @@ class IoLoop:
         socket = self.socket
         if socket is None or session.link != self._link:
             return
+
         sends = session.sends
         session.sends = []
         try:
@@ -131,13 +138,15 @@ class IoLoop:
         A refused connection produces two events, and the session moves on to another node after the first.
         """
         session = self._session
-        while socket is self.socket and session.link == self._link and (why := socket.event()) is not None:
-            if why:
+        while (
+            socket is self.socket and session.link == self._link and (disconnect_reason := socket.event()) is not None
+        ):
+            if disconnect_reason:
                 self._receive(socket, now_ms)  # process replies that arrived before the disconnect
                 if session.link != self._link:
                     return  # One of these replies has already sent the session to another node.
                 if socket.refusal is None:
-                    session.disconnected(now_ms, f"{socket.endpoint}: {why}")
+                    session.disconnected(now_ms, f"{socket.endpoint}: {disconnect_reason}")
                 else:
                     session.rejected(socket.refusal, now_ms)
             else:
@@ -164,9 +173,11 @@ class IoLoop:
         if self._session.outstanding and self.socket is not None and now_ms >= self._flow.looked_ms + LOOK_MS:
             self._look_at_flow(self.socket, now_ms)
         self._session.tick(now_ms)
+
         if self.logs_outages and now_ms >= self._warn_ms and (outage := self._session.describe_outage(now_ms)):
             self._warn_ms = now_ms + WARN_MS
             log.warning("%s", outage)
+
         for timer in list(self.timers):
             if timer.due_ms <= now_ms:
                 timer.tick(now_ms)
@@ -185,8 +196,8 @@ class IoLoop:
         if self._epoch:
             if not self.is_closing:  # A request of another thread may follow the `bye`.
                 log.warning("the session ended at the broker, and its leases are lost: a new session was opened")
-            for tell in self.on_session_lost:
-                tell()
+            for callback in self.on_session_lost:
+                callback()
         self._epoch = self._session.epoch
 
     def _reconnect(self, now_ms: int) -> None:
@@ -199,6 +210,7 @@ class IoLoop:
                     self.before_close(self.socket)
                 self.socket.close()
                 self.socket = None
+
             if session.endpoint is not None:
                 try:
                     check_free_files(FILES)

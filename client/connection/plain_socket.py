@@ -17,17 +17,18 @@ def plain_socket(endpoint: str) -> socket.socket:
     """Return a connected socket with a timeout of half a second. Raises OSError."""
     if is_ssh(endpoint):
         return _through_ssh(endpoint)
-    place = parse(endpoint)
-    if place.host:
-        return socket.create_connection((place.host, int(place.port)), ANSWER_S)
-    node = socket.socket(socket.AF_UNIX)
-    node.settimeout(ANSWER_S)
+    address = parse(endpoint)
+    if address.host:
+        return socket.create_connection((address.host, int(address.port)), ANSWER_S)
+
+    connection = socket.socket(socket.AF_UNIX)
+    connection.settimeout(ANSWER_S)
     try:
-        node.connect(place.path)
+        connection.connect(address.path)
     except BaseException:
-        node.close()
+        connection.close()
         raise
-    return node
+    return connection
 
 
 def _through_ssh(endpoint: str) -> socket.socket:
@@ -37,8 +38,9 @@ def _through_ssh(endpoint: str) -> socket.socket:
     if not select.select([link.fd], [], [], SSH_S)[0] or link.found is None:
         link.end()
         raise ConnectionError(link.why or f"ssh has not logged in within {SSH_S:g} s")
+
     host, _, port = link.proxy.rpartition(":")
-    node = socket.create_connection((host, int(port)), ANSWER_S)
-    ask_for(link.found.host, node)
+    connection = socket.create_connection((host, int(port)), ANSWER_S)
+    ask_for(link.found.host, connection)
     link.unwatch()  # from here on, closing the returned socket is what ends the ssh connection
-    return node
+    return connection

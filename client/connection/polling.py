@@ -58,8 +58,8 @@ class SocketWakeup(Wakeup):
 
 
 def _close(*sockets: socket.socket) -> None:
-    for each in sockets:
-        each.close()
+    for end in sockets:
+        end.close()
 
 
 Poll: TypeAlias = "select.poll | SelectPoll"

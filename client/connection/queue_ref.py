@@ -61,8 +61,8 @@ class QueueRef:
 
     def ask(self) -> Steps[None]:
         """Learn the incarnation if it is unknown. Raises NotFound if the queue was deleted."""
-        answer = yield Request("job_status", {"queue": self.name, "offsets": [], **self.args})
-        self.incarnation = answer.body.get(INCARNATION, self.incarnation)
+        reply = yield Request("job_status", {"queue": self.name, "offsets": [], **self.args})
+        self.incarnation = reply.body.get(INCARNATION, self.incarnation)
 
     def tie(self, steps: Steps[T], holder: Holder | None = None) -> Steps[T]:
         """Run the generator `steps`, and make its requests about this queue raise NotFound if it was deleted.
@@ -72,32 +72,33 @@ class QueueRef:
         try:
             step = next(steps)
             while True:
-                tied = None
-                for each in _list_requests(step):
-                    args = each.args
+                tied_request = None
+                for request in _list_requests(step):
+                    args = request.args
                     if (args.get("queue") or args.get("topic")) == self.name and INCARNATIONS not in args:
-                        tied = tied or each
-                        each.args = {**args, **self.args}
+                        tied_request = tied_request or request
+                        request.args = {**args, **self.args}
+
                 try:
                     # In an outage, only the request itself knows how long the caller wants to wait.
                     if (
-                        tied
+                        tied_request
                         and holder is not None
                         and _is_stale(holder)
-                        and (tied.counted or holder._connection.stands)
+                        and (tied_request.counted or holder._connection.stands)
                     ):
                         yield from holder._check_kept()
-                    answer = yield step
-                    if tied and holder is not None and _is_stale(holder):
+                    step_result = yield step
+                    if tied_request and holder is not None and _is_stale(holder):
                         yield from holder._check_kept()
                 except BaseException as error:
                     step = raise_in(steps, error)
                 else:
-                    if self.incarnation is None and tied is not None:
-                        self.incarnation = tied.body.get(INCARNATION)
-                    step = steps.send(answer)
-        except StopIteration as end:
-            result: T = end.value
+                    if self.incarnation is None and tied_request is not None:
+                        self.incarnation = tied_request.body.get(INCARNATION)
+                    step = steps.send(step_result)
+        except StopIteration as stop:
+            result: T = stop.value
             return result
 
 

@@ -97,6 +97,7 @@ class NodeSocket:
         self._search: HostSearch | SshLink | None = None
         self._is_found = False
         self._fd = -1  # The descriptor of the connection, if the kernel counts its bytes.
+
         try:
             for option, value in OPTIONS.items():
                 self._socket.set(option, value)
@@ -104,37 +105,40 @@ class NodeSocket:
                 self._socket.set(zmq.CURVE_PUBLICKEY, credentials.keys.public.encode())
                 self._socket.set(zmq.CURVE_SECRETKEY, credentials.keys.secret.encode())
                 self._socket.set(zmq.CURVE_SERVERKEY, node_key.encode())
+
             address = f"inproc://penstock-monitor-{os.getpid()}-{next(_numbers)}"
             self._socket.monitor(address, EVENTS)
             self._monitor.set(zmq.LINGER, 0)
             self._monitor.connect(address)
+
             if is_ssh(endpoint):
                 self._search = (ssh_logins or SshLogins()).link_to(endpoint)
-            elif (place := parse(endpoint)).is_name:
+            elif (target := parse(endpoint)).is_name:
                 self._search = HostSearch.of(endpoint)
             else:
-                self._connect(place)
+                self._connect(target)
         except BaseException:
             self.close()
             raise
+
         # The first descriptor signals messages, and the others signal connection events.
         self.fds: tuple[int, ...] = (self._get(self._socket, zmq.FD), self._get(self._monitor, zmq.FD))
         if self._search is not None:
             self.fds += (self._search.fd,)
 
-    def _connect(self, place: Endpoint) -> None:
+    def _connect(self, target: Endpoint) -> None:
         if isinstance(self._search, SshLink):
             self._socket.set(zmq.SOCKS_PROXY, self._search.proxy.encode())
-        self._socket.set(zmq.IPV6, int(":" in place.host))
-        self._socket.connect(str(place))
+        self._socket.set(zmq.IPV6, int(":" in target.host))
+        self._socket.connect(str(target))
 
     def send(self, frames: list[bytes]) -> None:
         """Send one message. It may raise zmq.Again if the connection is lost."""
         send = self._send
-        *front, last = frames
-        for frame in front:
+        *leading_frames, last_frame = frames
+        for frame in leading_frames:
             send(frame, SEND_MORE)
-        send(last, NOBLOCK, len(last) <= COPY_MAX)
+        send(last_frame, NOBLOCK, len(last_frame) <= COPY_MAX)
 
     def receive(self) -> list[bytes] | None:
         """Return the next message, or None if the socket is drained, which re-arms its file descriptor."""
@@ -162,6 +166,7 @@ class NodeSocket:
             if search.found is None:
                 return search.why
             self._connect(search.found)
+
         if not self._get(monitor, zmq.EVENTS) & POLL_IN:
             return None
         event = socket_event(monitor.recv_multipart(NOBLOCK))
@@ -169,6 +174,7 @@ class NodeSocket:
         if kind == zmq.EVENT_CONNECTED:  # The handshake is still to come.
             self._fd = event.value if has_counters(self.endpoint) else -1
             return self.event()
+
         if kind == zmq.EVENT_HANDSHAKE_FAILED_AUTH and event.value == NO_ROOM:
             message = f"{self.endpoint} takes no further connection of this user now"
             self.refusal = LimitReached(message, CLOSE_SOME, retryable=True)
@@ -179,8 +185,11 @@ class NodeSocket:
             self.refusal = mismatch(self.endpoint, self._credentials, greeting)
         elif kind == zmq.EVENT_HANDSHAKE_SUCCEEDED and self._credentials is not None:
             self._credentials.broken.pop(self.endpoint, None)
-        why = REASONS.get(kind, "")
-        return search.why or why if isinstance(search, SshLink) and why else why
+
+        reason = REASONS.get(kind, "")
+        if isinstance(search, SshLink) and reason:
+            return search.why or reason
+        return reason
 
     def count_bytes(self) -> ByteCounts | None:
         """Return the kernel's counters for the connection, or None if its progress cannot be seen."""
@@ -194,7 +203,7 @@ class NodeSocket:
         return socket.get(option)  # type: ignore[return-value]  # these options are integers
 
     def watch(self, poll: Poll) -> None:
-        """Make `poll` return when `receive` or `event` may have something."""
+        """Make `poll` return when `receive` or `read_event` may have something."""
         watch(poll, *self.fds)
 
     def close(self) -> None:

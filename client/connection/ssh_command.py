@@ -59,10 +59,10 @@ Settings = Mapping[str, str]  # the output of `ssh -G`, whose keys are in lower 
 def settings_of(address: SshAddress, may_ask: bool) -> Settings:
     """Return the user's ssh configuration for a host. If ssh cannot read it, the login will report why."""
     try:
-        shown = _query(address, may_ask, "-G").stdout.decode(errors="replace")
+        output = _query(address, may_ask, "-G").stdout.decode(errors="replace")
     except subprocess.TimeoutExpired:
         return {}
-    return {key: value for key, _, value in (line.partition(" ") for line in shown.splitlines())}
+    return {key: value for key, _, value in (line.partition(" ") for line in output.splitlines())}
 
 
 def has_proxy(settings: Settings) -> bool:
@@ -78,10 +78,10 @@ def is_shared(address: SshAddress) -> bool:
         return True  # only the process of a shared connection can keep ssh waiting
 
 
-def _query(address: SshAddress, may_ask: bool, *words: str) -> subprocess.CompletedProcess[bytes]:
+def _query(address: SshAddress, may_ask: bool, *arguments: str) -> subprocess.CompletedProcess[bytes]:
     """Run an ssh command that does not log in. It still runs the `Match exec` commands of the configuration."""
     return subprocess.run(
-        _ssh(address, *words),
+        _ssh(address, *arguments),
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.DEVNULL,
@@ -102,9 +102,22 @@ def command(
     options = _options(settings_of(address, may_ask) if settings is None else settings)
     options += [] if may_ask else ["BatchMode=yes"]
     options += [] if may_share else ["ControlPath=none"]
-    there = [verb, *(["."] if verb == "relay" and address.folder else [])]
-    far = ["/bin/sh", "-c", FAR_SIDE, "penstock", address.folder, address.penstock, address.context, *there]
-    return [*_ssh(address, "-T", *(word for option in options for word in ("-o", option))), f"exec {shlex.join(far)}"]
+
+    penstock_args = [verb, *(["."] if verb == "relay" and address.folder else [])]
+    remote_argv = [
+        "/bin/sh",
+        "-c",
+        FAR_SIDE,
+        "penstock",
+        address.folder,
+        address.penstock,
+        address.context,
+        *penstock_args,
+    ]
+    return [
+        *_ssh(address, "-T", *(word for option in options for word in ("-o", option))),
+        f"exec {shlex.join(remote_argv)}",
+    ]
 
 
 def _options(settings: Settings) -> list[str]:
@@ -125,13 +138,13 @@ def _options(settings: Settings) -> list[str]:
     return options
 
 
-def _ssh(address: SshAddress, *words: str) -> list[str]:
-    return [*(SHIELD if os.name == "posix" else ()), "ssh", *words, *_user_and_port(address), "--", address.host]
+def _ssh(address: SshAddress, *arguments: str) -> list[str]:
+    return [*(SHIELD if os.name == "posix" else ()), "ssh", *arguments, *_user_and_port(address), "--", address.host]
 
 
-def by_hand(address: SshAddress, *words: str) -> str:
+def by_hand(address: SshAddress, *arguments: str) -> str:
     """Return an ssh command for the user to type."""
-    return shlex.join(["ssh", *words, *_user_and_port(address), address.host])
+    return shlex.join(["ssh", *arguments, *_user_and_port(address), address.host])
 
 
 def _user_and_port(address: SshAddress) -> list[str]:
@@ -149,18 +162,20 @@ def failure(address: SshAddress, code: int, stderr: str) -> tuple[str, PenstockE
     """Explain a failed login from ssh's exit code and stderr. Return the reason, and an error if it is permanent."""
     lines = [*dict.fromkeys(line.strip() for line in stderr.splitlines() if line.strip())]
     host = address.host
-    last = "; ".join(lines[-2:]) or f"ssh ended with exit code {code}"
+    reason = "; ".join(lines[-2:]) or f"ssh ended with exit code {code}"
+
     if code == SSH_FAILED:
         if "Could not resolve hostname" in stderr:
-            return last, NotFound(last, "check the host name, your ssh configuration and this machine's network")
+            return reason, NotFound(reason, "check the host name, your ssh configuration and this machine's network")
         if "bad configuration options" in stderr:
-            return last, InvalidArgument(f"ssh cannot read its configuration: {last}", "correct that line")
-        refused = [line for line in lines if any(refusal in line for refusal in REFUSALS)]
-        if not refused:
-            return last, None
-        if refused[-1] not in last:  # after a jump host's refusal, ssh also reports the closed connection
-            last = refused[-1]
-        return last, Unauthenticated(f"ssh cannot log in to {host}: {last}", BY_HAND.format(by_hand(address)))
+            return reason, InvalidArgument(f"ssh cannot read its configuration: {reason}", "correct that line")
+        refusal_lines = [line for line in lines if any(refusal in line for refusal in REFUSALS)]
+        if not refusal_lines:
+            return reason, None
+        if refusal_lines[-1] not in reason:  # after a jump host's refusal, ssh also reports the closed connection
+            reason = refusal_lines[-1]
+        return reason, Unauthenticated(f"ssh cannot log in to {host}: {reason}", BY_HAND.format(by_hand(address)))
+
     if code == NO_DIRECTORY:
         error: PenstockError = NotFound(
             f"{host} has no directory {address.folder}", "give the directory in which the broker was started"
@@ -173,7 +188,7 @@ def failure(address: SshAddress, code: int, stderr: str) -> tuple[str, PenstockE
         )
     elif code in CANNOT_START:
         error = NotFound(
-            f"{address.penstock or 'penstock'} cannot start on {host}: {last}",
+            f"{address.penstock or 'penstock'} cannot start on {host}: {reason}",
             "if its Python needs `module load`, add that command to your login profile there, or name a script that "
             f"loads the module and runs penstock: ssh://{host}?penstock=~/bin/penstock-with-modules",
         )
@@ -181,6 +196,6 @@ def failure(address: SshAddress, code: int, stderr: str) -> tuple[str, PenstockE
         error = InvalidArgument(f"Penstock on {host} is too old to be reached by ssh", "update it there")
     else:
         reported = dict(line.split(": ", 1) for line in lines if line.startswith(("error: ", "hint: ")))
-        message = f"{host}: {reported.get('error', last)}"
+        message = f"{host}: {reported.get('error', reason)}"
         return message, InvalidArgument(message, reported.get("hint", "")) if code in (2, 3) else None
     return error.message, error

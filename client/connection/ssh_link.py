@@ -116,23 +116,25 @@ class SshLogins:
         """Return `error`. If it is a Timeout, add the reason for the last ssh failure as its hint."""
         return Timeout(error.message, self._why) if isinstance(error, Timeout) and self._why else error
 
-    def ended(self, endpoint: str, why: str, error: PenstockError | None, has_asked: bool = False) -> None:
+    def ended(self, endpoint: str, reason: str, error: PenstockError | None, has_asked: bool = False) -> None:
         """Record the outcome of a login.
 
-        `why` is "" for a success, and `error` is set for a permanent failure. `has_asked` is true if a failed login may
-        have asked the user something.
+        `reason` is "" for a success, and `error` is set for a permanent failure. `has_asked` is true if a failed login
+        may have asked the user something.
         """
-        is_up = not why
+        is_up = not reason
         if has_asked:
-            self._asked[endpoint] = why
+            self._asked[endpoint] = reason
         elif isinstance(error, Unauthenticated) and endpoint in self._asked and endpoint not in self._reached:
-            why = self._asked[endpoint]  # this login was refused only because it could not prompt again
+            reason = self._asked[endpoint]  # this login was refused only because it could not prompt again
+
         if is_up:
             self._reached.add(endpoint)
         elif endpoint in self._reached and isinstance(error, NotFound):
             error = None  # the endpoint worked before, so treat the failure as temporary
+
         self._failures[endpoint] = 0 if is_up else self._failures[endpoint] + 1
-        self._why = why
+        self._why = reason
         self.may_ask = self.may_ask and not is_up
         if is_up or error is not None or endpoint not in self.first:
             self.first[endpoint] = error
@@ -152,9 +154,9 @@ class SshLogins:
 class SshLink:
     """One ssh process, and the local SOCKS proxy through which libzmq uses it.
 
-    After the login, libzmq connects to the endpoint `found` through the address `proxy`. If the login fails, `why` has
-    the reason. `is_done`, `fd` and `take` work as in HostSearch. `greeting` has the first bytes that the broker has
-    sent.
+    After the login, libzmq connects to `resolved_endpoint` through the address `proxy`. If the login fails,
+    `failure_reason` says why. `is_done`, `fd` and `consume_signal` work as in HostSearch. `greeting` has the first
+    bytes that the broker has sent.
     """
 
     def __init__(self, endpoint: str, logins: SshLogins, pause_s: float = 0.0) -> None:
@@ -232,9 +234,10 @@ class SshLink:
         if self._ends.wait(self._pause_s):
             return
         if shutil.which("ssh") is None:
-            missing = NotFound("ssh is not installed on this machine", "install the OpenSSH client")
-            self._finish(missing.message, missing)
+            missing_error = NotFound("ssh is not installed on this machine", "install the OpenSSH client")
+            self._finish(missing_error.message, missing_error)
             return
+
         try:
             may_ask = self._logins.may_ask_for(self.endpoint)
             settings = settings_of(self._address, may_ask)
@@ -245,10 +248,10 @@ class SshLink:
 
     def _log_in(self, settings: Settings, may_ask: bool, may_share: bool) -> bool:
         """Run ssh once, and serve the connection until it ends. Return False if a shared connection stays silent."""
-        began_s = time.monotonic()
-        with TemporaryFile() as stderr, ExitStack() as login:
-            silences = not may_ask and has_proxy(settings)
-            environment = login.enter_context(environment_without_prompts()) if silences else None
+        started_s = time.monotonic()
+        with TemporaryFile() as stderr, ExitStack() as login_stack:
+            suppresses_prompts = not may_ask and has_proxy(settings)
+            environment = login_stack.enter_context(environment_without_prompts()) if suppresses_prompts else None
             with self._lock:
                 if self._ends.is_set():
                     return True
@@ -259,65 +262,74 @@ class SshLink:
                     stdout=subprocess.PIPE,
                     stderr=stderr,
                     env=environment,
-                    start_new_session=silences,
+                    start_new_session=suppresses_prompts,
                     # On Windows, a separate process group keeps Ctrl-C from reaching ssh.
                     creationflags=getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 0),
                 )
             assert process.stdin is not None
             assert process.stdout is not None
+
             is_watched = may_share and not may_ask and "controlpath" in settings
             # The remote script prints an empty line as soon as it starts.
-            first = self._first_byte(process, process.stdout) if is_watched else process.stdout.read(1)
-            login.close()
-            if first is None:
+            first_byte = self._first_byte(process, process.stdout) if is_watched else process.stdout.read(1)
+            login_stack.close()
+            if first_byte is None:
                 process.stdin.close()
                 return False
-            with process.stdout as far:
-                is_up = _skip_greeting(far, first)
+
+            with process.stdout as ssh_output:
+                is_up = _skip_greeting(ssh_output, first_byte)
                 if is_up and not may_share:
                     self._logins.bypasses = 0
-                if not is_up or not self._serve(far, process.stdin):
+                if not is_up or not self._serve(ssh_output, process.stdin):
                     process.stdin.close()
                 code = _ended(process)
+
             stderr.seek(0)
-            said = stderr.read().decode(errors="replace")
-        why, error = failure(self._address, code, said)
+            stderr_text = stderr.read().decode(errors="replace")
+
+        reason, error = failure(self._address, code, stderr_text)
         if is_up:
-            self.why = why if code else ""
+            self.why = reason if code else ""
             self._close_socket()
         elif not may_share:
-            close = by_hand(self._address, "-O", "exit")
-            self._finish(f"{why}; the shared ssh connection does not answer: run `{close}` and log in again", error)
+            exit_command = by_hand(self._address, "-O", "exit")
+            self._finish(
+                f"{reason}; the shared ssh connection does not answer: run `{exit_command}` and log in again", error
+            )
         else:
-            has_asked = may_ask and not was_unreachable(settings, said)
-            if has_asked and error is None and code == SSH_FAILED and time.monotonic() - began_s > PERSON_S:
+            has_asked = may_ask and not was_unreachable(settings, stderr_text)
+            if has_asked and error is None and code == SSH_FAILED and time.monotonic() - started_s > PERSON_S:
                 # Even a login without prompts could send another request to the user's phone.
                 error = Unauthenticated(
-                    f"the login to {self._address.host} was not completed: {why}",
+                    f"the login to {self._address.host} was not completed: {reason}",
                     f"try again, or check that this works: {by_hand(self._address)}",
                 )
-            self._finish(why, error, has_asked)
+            self._finish(reason, error, has_asked)
         return True
 
-    def _first_byte(self, process: subprocess.Popen[bytes], far: IO[bytes]) -> bytes | None:
+    def _first_byte(self, process: subprocess.Popen[bytes], ssh_output: IO[bytes]) -> bytes | None:
         """Read one byte. Stop ssh and return None if a shared connection is silent, as after a change of network.
 
         The shared connection belongs to the user, and is left alone. It may only be slow, so the time limit doubles
         until a separate connection has helped.
         """
         # The shared connection holds the pipe open even after ssh is killed, so only a thread can wait for it.
-        read: Future[bytes] = Future()
-        threading.Thread(target=lambda: read.set_result(far.read(1)), name="penstock-ssh-wait", daemon=True).start()
-        wait([read], min(LOGIN_S, SHARED_S * 2**self._logins.bypasses))
-        if read.done() or not is_shared(self._address) or read.done():
-            return read.result()
+        byte_future: Future[bytes] = Future()
+        threading.Thread(
+            target=lambda: byte_future.set_result(ssh_output.read(1)), name="penstock-ssh-wait", daemon=True
+        ).start()
+        wait([byte_future], min(LOGIN_S, SHARED_S * 2**self._logins.bypasses))
+        if byte_future.done() or not is_shared(self._address) or byte_future.done():
+            return byte_future.result()
+
         self._logins.bypasses += 1
         process.kill()
         process.wait()
-        read.add_done_callback(lambda _: far.close())
+        byte_future.add_done_callback(lambda _: ssh_output.close())
         return None
 
-    def _serve(self, far: IO[bytes], near: IO[bytes]) -> bool:
+    def _serve(self, ssh_output: IO[bytes], ssh_input: IO[bytes]) -> bool:
         """Accept libzmq's connection, and forward bytes until one side closes. Return False if it never connects."""
         secret = f"x{secrets.token_hex(16)}"
         with socket.create_server(("127.0.0.1", 0)) as listener:
@@ -325,35 +337,38 @@ class SshLink:
             self.found = Endpoint(secret, "1")
             self._use(listener)
             self._finish("", None)
-            local = _accept(listener, secret)
-            self._use(local)
-        if local is None:
+            zmq_connection = _accept(listener, secret)
+            self._use(zmq_connection)
+        if zmq_connection is None:
             return False
-        self._sender = threading.Thread(target=self._send, args=(local, near), name="penstock-ssh-send", daemon=True)
+
+        self._sender = threading.Thread(
+            target=self._send, args=(zmq_connection, ssh_input), name="penstock-ssh-send", daemon=True
+        )
         self._sender.start()
         with suppress(OSError):
-            while data := far.read(CHUNK_BYTES):
+            while data := ssh_output.read(CHUNK_BYTES):
                 if len(self.greeting) < GREETING_BYTES:
                     self.greeting += data[:GREETING_BYTES]
-                local.sendall(data)
+                zmq_connection.sendall(data)
             self._is_broken = True
         return True
 
-    def _send(self, local: socket.socket, near: IO[bytes]) -> None:
+    def _send(self, zmq_connection: socket.socket, ssh_input: IO[bytes]) -> None:
         """Forward libzmq's bytes to ssh until libzmq disconnects, and then close ssh's stdin."""
-        with suppress(OSError), near:
-            while data := local.recv(CHUNK_BYTES):
-                write_all(near.fileno(), data)
+        with suppress(OSError), ssh_input:
+            while data := zmq_connection.recv(CHUNK_BYTES):
+                write_all(ssh_input.fileno(), data)
             # A broken connection may still deliver a farewell, which would cost the client its leases.
             if self._ends.is_set() and not self._is_broken:
-                write_all(near.fileno(), FAREWELL)
+                write_all(ssh_input.fileno(), FAREWELL)
 
-    def _use(self, used: socket.socket | None) -> None:
+    def _use(self, new_socket: socket.socket | None) -> None:
         with self._lock:
-            self._socket = used
-            if used is not None and self._ends.is_set():
+            self._socket = new_socket
+            if new_socket is not None and self._ends.is_set():
                 with suppress(OSError):
-                    used.shutdown(socket.SHUT_RDWR)
+                    new_socket.shutdown(socket.SHUT_RDWR)
 
     def _close_socket(self) -> None:
         with self._lock:
@@ -363,22 +378,22 @@ class SshLink:
                 self._socket.close()
             self._socket = None
 
-    def _finish(self, why: str, error: PenstockError | None, has_asked: bool = False) -> None:
-        """Record the outcome of the ssh login, and make `fd` readable. `why` is the reason for a failure, or ""."""
-        self.why = why
-        self._logins.ended(self.endpoint, why, error, has_asked)
+    def _finish(self, reason: str, error: PenstockError | None, has_asked: bool = False) -> None:
+        """Record the outcome of the ssh login, and make `fd` readable. `reason` is the reason for a failure, or ""."""
+        self.why = reason
+        self._logins.ended(self.endpoint, reason, error, has_asked)
         with self._lock:
             self.is_done = True
             if not self._ends.is_set():
                 self._writer.send(b"1")
 
 
-def _skip_greeting(far: IO[bytes], seen: bytes) -> bool:
+def _skip_greeting(ssh_output: IO[bytes], seen: bytes) -> bool:
     """Skip what the remote login shell prints, up to RELAY_MARK. Return False if that marker never comes.
 
     `seen` is the output that has already been read.
     """
-    while data := far.read(1):  # one byte at a time, to leave the broker's bytes unread
+    while data := ssh_output.read(1):  # one byte at a time, to leave the broker's bytes unread
         seen = (seen + data)[-len(RELAY_MARK) :]
         if seen == RELAY_MARK:
             return True
@@ -387,32 +402,34 @@ def _skip_greeting(far: IO[bytes], seen: bytes) -> bool:
 
 def _accept(listener: socket.socket, secret: str) -> socket.socket | None:
     """Accept the SOCKS connection that asks for the secret host name, or return None after a timeout."""
-    ends_s = time.monotonic() + UNUSED_S
+    deadline_s = time.monotonic() + UNUSED_S
     with suppress(OSError):
-        while (left_s := ends_s - time.monotonic()) > 0:
-            listener.settimeout(left_s)
-            local, _ = listener.accept()
-            local.settimeout(HANDSHAKE_S)
+        while (remaining_s := deadline_s - time.monotonic()) > 0:
+            listener.settimeout(remaining_s)
+            connection, _ = listener.accept()
+            connection.settimeout(HANDSHAKE_S)
             with suppress(OSError):
-                if _knows(local, secret):
-                    local.settimeout(None)
-                    local.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                    return local
-            local.close()
+                if _knows(connection, secret):
+                    connection.settimeout(None)
+                    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                    return connection
+            connection.close()
     return None
 
 
-def _knows(local: socket.socket, secret: str) -> bool:
+def _knows(connection: socket.socket, secret: str) -> bool:
     """Perform the server's side of a SOCKS handshake, and return whether the client asked for the secret host."""
-    _, methods = _exactly(local, 2)
-    _exactly(local, methods)
-    local.sendall(b"\x05\x00")
-    asked = _exactly(local, 5)
-    host = _exactly(local, asked[4])
-    _exactly(local, 2)
-    if asked[:4] != b"\x05\x01\x00\x03" or not hmac.compare_digest(host, secret.encode()):
+    _, method_count = _exactly(connection, 2)
+    _exactly(connection, method_count)
+    connection.sendall(b"\x05\x00")
+
+    request_head = _exactly(connection, 5)
+    host = _exactly(connection, request_head[4])
+    _exactly(connection, 2)
+
+    if request_head[:4] != b"\x05\x01\x00\x03" or not hmac.compare_digest(host, secret.encode()):
         return False
-    local.sendall(b"\x05\x00\x00\x01" + bytes(6))
+    connection.sendall(b"\x05\x00\x00\x01" + bytes(6))
     return True
 
 
@@ -424,10 +441,10 @@ def ask_for(host: str, proxy: socket.socket) -> None:
     _exactly(proxy, 10)
 
 
-def _exactly(local: socket.socket, size: int) -> bytes:
+def _exactly(connection: socket.socket, size: int) -> bytes:
     data = b""
     while len(data) < size:
-        if not (part := local.recv(size - len(data))):
+        if not (part := connection.recv(size - len(data))):
             raise ConnectionError("it ended")
         data += part
     return data
@@ -435,9 +452,9 @@ def _exactly(local: socket.socket, size: int) -> bytes:
 
 def write_all(fd: int, data: bytes) -> None:
     """Write all of `data`, even if a signal interrupts a write."""
-    rest = memoryview(data)
-    while rest:
-        rest = rest[os.write(fd, rest) :]
+    unwritten = memoryview(data)
+    while unwritten:
+        unwritten = unwritten[os.write(fd, unwritten) :]
 
 
 def _ended(process: subprocess.Popen[bytes]) -> int:

@@ -83,16 +83,16 @@ class Deadline:
 
     def wait_ms(self, longest_ms: int) -> int:
         """Return how long a request may wait at the broker: until the deadline, but at most `longest_ms`."""
-        left_s = self.left_s
-        return longest_ms if left_s is None else min(longest_ms, math.ceil(left_s * 1000))
+        remaining_s = self.left_s
+        return longest_ms if remaining_s is None else min(longest_ms, math.ceil(remaining_s * 1000))
 
 
 class Patience(Deadline):
     """A limit for the time that each request may go without progress, however long the whole operation takes."""
 
-    def __init__(self, patience_s: float) -> None:
+    def __init__(self, timeout_s: float) -> None:
         super().__init__(None)
-        self._patience_ms = math.ceil(patience_s * 1000)
+        self._patience_ms = math.ceil(timeout_s * 1000)
 
     def bound(self, request: Request) -> None:
         request.patience_ms = self._patience_ms
@@ -125,6 +125,7 @@ def once_each(once: str | None, steps: Steps[T]) -> Steps[T]:
     if once is None:
         return (yield from steps)
     once = PARTS_ONCE.pack(once, "once")
+
     number = 0
     try:
         step = next(steps)
@@ -133,7 +134,7 @@ def once_each(once: str | None, steps: Steps[T]) -> Steps[T]:
                 step.args = {**step.args, "once": f"{once}/{number}" if number else once}
                 number += 1
             try:
-                answer = yield step
+                step_result = yield step
             except BaseException as error:
                 step = steps.throw(error)
             else:
@@ -141,9 +142,9 @@ def once_each(once: str | None, steps: Steps[T]) -> Steps[T]:
                     raise InvalidArgument(
                         f"the id {once!r} was used for another request", "use a different id for each request"
                     )
-                step = steps.send(answer)
-    except StopIteration as end:
-        result: T = end.value
+                step = steps.send(step_result)
+    except StopIteration as stop:
+        result: T = stop.value
         return result
 
 
@@ -161,11 +162,11 @@ def within(deadline: Deadline, steps: Steps[T]) -> Steps[T]:
                     for request in step.requests:
                         deadline.bound(request)
             try:
-                answer = yield step
+                step_result = yield step
             except BaseException as error:
                 step = steps.throw(error)
             else:
-                step = steps.send(answer)
-    except StopIteration as end:
-        result: T = end.value
+                step = steps.send(step_result)
+    except StopIteration as stop:
+        result: T = stop.value
         return result

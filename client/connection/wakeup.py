@@ -41,5 +41,5 @@ class Wakeup:
 
 
 def _close(descriptors: set[int]) -> None:
-    for each in descriptors:
-        os.close(each)
+    for descriptor in descriptors:
+        os.close(descriptor)

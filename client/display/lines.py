@@ -29,9 +29,8 @@ DIM = "dim"
 class Column(Generic[R]):
     """A table column.
 
-    `least` and `most` are its minimum and maximum width. `text` and `style` return the content and style for a row. On
-    a narrow terminal, the column with the highest `vanishes` is hidden first, and 0 means never. `left` aligns the text
-    to the left.
+    `text` and `style` return the content and style for a row. On a narrow terminal, the column with the highest
+    `hide_rank` is hidden first, and 0 means never. `is_left` aligns the text to the left.
     """
 
     title: str
@@ -48,18 +47,18 @@ def one_line(text: str) -> str:
     return visible(text).replace("\t", " ").replace("\n", " ")
 
 
-def fit(text: str, width: int, left: bool = True) -> str:
+def fit(text: str, width: int, is_left: bool = True) -> str:
     """Truncate or pad `text` to exactly `width` cells."""
     text = one_line(text)
     if (length := cell_len(text)) > width:
         return set_cell_size(text, max(0, width - 1)) + "…" * min(1, width)
     space = " " * (width - length)
-    return text + space if left else space + text
+    return text + space if is_left else space + text
 
 
 def bar(fraction: float, width: int) -> str:
-    full = round(width * min(1.0, max(0.0, fraction)))
-    return "█" * full + "░" * (width - full)
+    filled_cells = round(width * min(1.0, max(0.0, fraction)))
+    return "█" * filled_cells + "░" * (width - filled_cells)
 
 
 def progress(fraction: float | None) -> str:
@@ -69,9 +68,9 @@ def progress(fraction: float | None) -> str:
 
 def sparkline(values: Sequence[float], width: int) -> str:
     """Return a sparkline of the last `width` values, scaled to the largest, with the newest on the right."""
-    shown = values[-width:] if width else ()
-    largest = max(shown, default=0.0)
-    ticks = "".join(TICKS[min(7, int(8 * value / largest))] if value > 0 else " " for value in shown)
+    recent_values = values[-width:] if width else ()
+    largest = max(recent_values, default=0.0)
+    ticks = "".join(TICKS[min(7, int(8 * value / largest))] if value > 0 else " " for value in recent_values)
     return ticks.rjust(width)
 
 
@@ -85,26 +84,32 @@ def widths(columns: Sequence[Column[Any]], width: int) -> dict[int, int]:
     def spare_cells() -> int:
         return width - sum(columns[index].least + GAP for index in indexes) + GAP
 
-    while spare_cells() < 0 and columns[last := max(indexes, key=lambda index: columns[index].vanishes)].vanishes:
-        indexes.remove(last)
-    found = {index: columns[index].least for index in indexes}
-    left = spare_cells()
-    for index, least in found.items():
+    while spare_cells() < 0 and columns[victim := max(indexes, key=lambda index: columns[index].vanishes)].vanishes:
+        indexes.remove(victim)
+
+    width_by_index = {index: columns[index].least for index in indexes}
+    spare_count = spare_cells()
+    for index, min_width in width_by_index.items():
         # If even the essential columns do not fit, shrink them, starting with the first.
-        more = max(left, 1 - least) if left < 0 else min(left, max(0, columns[index].most - least))
-        found[index] += more
-        left -= more
-    return found
+        adjustment = (
+            max(spare_count, 1 - min_width)
+            if spare_count < 0
+            else min(spare_count, max(0, columns[index].most - min_width))
+        )
+        width_by_index[index] += adjustment
+        spare_count -= adjustment
+    return width_by_index
 
 
 def table(columns: Sequence[Column[R]], rows: Iterable[R], width: int, selected: R | None = None) -> list[Text]:
     """Return a header line followed by one line for each row."""
-    cells_of = widths(columns, width)
-    titles = (fit(columns[index].title, cells, columns[index].left) for index, cells in cells_of.items())
+    width_by_index = widths(columns, width)
+    titles = (fit(columns[index].title, cells, columns[index].left) for index, cells in width_by_index.items())
     lines = [Text(fit((" " * GAP).join(titles), width), HEADER)]
+
     for row in rows:
         line = Text()
-        for index, cells in cells_of.items():
+        for index, cells in width_by_index.items():
             column = columns[index]
             line.append(fit(column.text(row), cells, column.left), column.style(row)).append(" " * GAP)
         if selected is not None and row == selected:

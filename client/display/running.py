@@ -27,10 +27,10 @@ class Running(NamedTuple):
     text: str
 
 
-def running_jobs(client: Any, first: Mapping[str, int]) -> Iterator[Running]:
-    """Yield the running jobs, oldest first. `first` maps each queue to the lowest offset to include."""
+def running_jobs(client: Any, first_offsets: Mapping[str, int]) -> Iterator[Running]:
+    """Yield the running jobs, oldest first. `first_offsets` maps each queue to the lowest offset to include."""
     ranks = {worker.job: f"rank {worker.rank} on {pool.host}" for pool in client.pools() for worker in pool.workers}
-    for queue, offset in first.items():
+    for queue, offset in first_offsets.items():
         page = client.search_jobs(queue, status="running", newest=False, limit=LOOKED_AT, after=offset - 1)
         for job in page.jobs:
             where = ranks.get(job.id) or job.owner or ""
@@ -58,11 +58,12 @@ def tenant_lines(info: QueueInfo, width: int) -> Iterator[Text]:
     if not info.tenants:
         return
     columns: Sequence[Column[TenantInfo]] = (
-        Column(f"  {info.fair_by}".upper(), 14, lambda each: f"  {each.name or '-'}", most=40, left=True),
-        Column("WAITING", 7, lambda each: count_text(each.waiting)),
-        Column("LEASED", 7, lambda each: count_text(each.leased)),
+        Column(f"  {info.fair_by}".upper(), 14, lambda tenant: f"  {tenant.name or '-'}", most=40, left=True),
+        Column("WAITING", 7, lambda tenant: count_text(tenant.waiting)),
+        Column("LEASED", 7, lambda tenant: count_text(tenant.leased)),
     )
+
     yield from table(columns, info.tenants[:TENANTS_SHOWN], width)
-    if (more := (info.tenant_count or 0) - TENANTS_SHOWN) > 0:
-        yield words([(f"  and {more:,} more", DIM)], width)
+    if (hidden_count := (info.tenant_count or 0) - TENANTS_SHOWN) > 0:
+        yield words([(f"  and {hidden_count:,} more", DIM)], width)
     yield Text()

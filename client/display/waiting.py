@@ -54,7 +54,9 @@ class Waiting:
 
     def count(self, reused: int, statuses: Mapping[str, int]) -> None:
         """Take the numbers of an array's finished jobs, of which `reused` were done before they were submitted."""
-        ended = Counter({FAILED if status == JobStatus.DEAD else status: it for status, it in statuses.items()})
+        ended = Counter(
+            {FAILED if status == JobStatus.DEAD else status: job_count for status, job_count in statuses.items()}
+        )
         ended[REUSED] = min(reused, ended[JobStatus.DONE])
         ended[JobStatus.DONE] -= ended[REUSED]
         self.ended = ended
@@ -67,13 +69,15 @@ class Waiting:
             return None
         if self._start is None:
             self._start = now_s, self.done
-        took_s = now_s - self._start[0]
-        gained = self.done - self._start[1]
-        if took_s < SURE_S or gained < min(SURE_JOBS, SURE_PART * self.total):
+
+        measured_s = now_s - self._start[0]
+        done_since = self.done - self._start[1]
+        if measured_s < SURE_S or done_since < min(SURE_JOBS, SURE_PART * self.total):
             return None
+
         running = [(0.0 if job.since_s is None else now_s - job.since_s, job.progress) for job in self.running]
         is_last = self.ended.total() + len(running) >= self.total
-        return time_left(max(0.0, self.total - self.done) * took_s / gained, running, is_last)
+        return time_left(max(0.0, self.total - self.done) * measured_s / done_since, running, is_last)
 
     def lines(self, width: int, now_s: float) -> Iterator[Text]:
         from .lines import DIM, bar, words
@@ -83,15 +87,23 @@ class Waiting:
         # `self.running` may be stale after the last job has finished.
         running = 0 if ended == self.total else len(self.running)
         queued = max(0, self.total - ended - running)
-        left_s = self.left_s(now_s) if queued or running else None
-        others = [
-            (f"{count_text(count)} {it}", COLORS.get(it, DIM)) for it, count in sorted([*self.ended.items()]) if count
+        remaining_s = self.left_s(now_s) if queued or running else None
+
+        status_parts = [
+            (f"{count_text(count)} {status}", COLORS.get(status, DIM))
+            for status, count in sorted([*self.ended.items()])
+            if count
         ]
-        others += [(f"{running} running", "cyan")] if running else []
-        others += [(f"{count_text(queued)} queued", DIM)] if queued else []
-        took = age_text(now_s - self._began_s) + ("" if left_s is None else f", about {age_text(left_s)} left")
-        whole = (bar(self.done / max(1, self.total), BAR), "green")
-        yield words([(self._name, "bold"), whole, f"{ended:,} of {self.total:,}", took, *others], width)
+        status_parts += [(f"{running} running", "cyan")] if running else []
+        status_parts += [(f"{count_text(queued)} queued", DIM)] if queued else []
+
+        time_text = age_text(now_s - self._began_s) + (
+            "" if remaining_s is None else f", about {age_text(remaining_s)} left"
+        )
+        progress_bar = (bar(self.done / max(1, self.total), BAR), "green")
+        yield words(
+            [(self._name, "bold"), progress_bar, f"{ended:,} of {self.total:,}", time_text, *status_parts], width
+        )
         if running:
             yield from running_lines(self.running[:RUNNING_MAX], width, now_s)[1:]
 
@@ -111,27 +123,27 @@ def shown(client: Any, arrays: Sequence[Any], name: str) -> Iterator[Waiting]:
 
     console = Console(stderr=True)
     stopping = threading.Event()
-    first: dict[str, int] = {}
-    mine: dict[str, list[range]] = {}
+    first_offsets: dict[str, int] = {}
+    ranges_by_queue: dict[str, list[range]] = {}
     for queue, spans in [parse_array_id(array.id) for array in arrays if array]:
-        mine.setdefault(queue, []).extend(range(start, start + count) for start, count in spans)
-        first[queue] = min(each.start for each in mine[queue])
+        ranges_by_queue.setdefault(queue, []).extend(range(start, start + count) for start, count in spans)
+        first_offsets[queue] = min(offsets.start for offsets in ranges_by_queue[queue])
 
-    def is_mine(job: Running) -> bool:
+    def is_awaited(job: Running) -> bool:
         queue, offset = parse_id(job.id)
-        return any(offset in some for some in mine[queue])
+        return any(offset in offsets for offsets in ranges_by_queue[queue])
 
-    def look() -> None:
+    def poll_running_jobs() -> None:
         while not stopping.is_set():
             with suppress(PenstockError):  # The thread that waits for the jobs gets the same error and reports it.
-                waiting.running = [*filter(is_mine, running_jobs(client, first))]
+                waiting.running = [*filter(is_awaited, running_jobs(client, first_offsets))]
             stopping.wait(LOOK_S)
 
-    def picture() -> Group:
+    def render() -> Group:
         return Group(*waiting.lines(console.width, time.time()))
 
-    thread = threading.Thread(target=look, name="penstock-running-jobs", daemon=True)
-    with Live(console=console, get_renderable=picture, refresh_per_second=2):
+    thread = threading.Thread(target=poll_running_jobs, name="penstock-running-jobs", daemon=True)
+    with Live(console=console, get_renderable=render, refresh_per_second=2):
         thread.start()
         try:
             yield waiting
@@ -145,7 +157,7 @@ def shown_in_python(name: str, total: int) -> Iterator[Waiting]:
     waiting = Waiting(name, total, time.time())
     stopping = threading.Event()
 
-    def line() -> str:
+    def format_line() -> str:
         return next(waiting.lines(PLAIN_WIDTH, time.time())).plain.rstrip()
 
     def repeat(show: Callable[[], object], pause_s: float) -> None:
@@ -154,8 +166,8 @@ def shown_in_python(name: str, total: int) -> Iterator[Waiting]:
 
     show: Callable[[], object]
     if getattr(sys.modules.get("IPython") and sys.modules["IPython"].get_ipython(), "kernel", None) is not None:
-        cell = sys.modules["IPython"].display.display({"text/plain": line()}, raw=True, display_id=True)
-        show, pause_s = lambda: cell.update({"text/plain": line()}, raw=True), LOOK_S / 2
+        cell = sys.modules["IPython"].display.display({"text/plain": format_line()}, raw=True, display_id=True)
+        show, pause_s = lambda: cell.update({"text/plain": format_line()}, raw=True), LOOK_S / 2
     elif sys.stderr is not None and sys.stderr.isatty():
         from rich.console import Console, Group
         from rich.live import Live
@@ -170,7 +182,8 @@ def shown_in_python(name: str, total: int) -> Iterator[Waiting]:
             yield waiting
         return
     else:
-        show, pause_s = lambda: sys.stderr is not None and sys.stderr.write(f"{line()}\n"), PLAIN_S
+        show, pause_s = lambda: sys.stderr is not None and sys.stderr.write(f"{format_line()}\n"), PLAIN_S
+
     (thread := threading.Thread(target=repeat, args=(show, pause_s), name="penstock-progress", daemon=True)).start()
     try:
         yield waiting

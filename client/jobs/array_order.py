@@ -31,13 +31,16 @@ def _has_fortran_order(level: Sequence[Any], array_type: Any) -> bool:
     """Search a whole level of nesting at a time, because there may be a million jobs."""
     for depth in range(LEVELS_MAX):
         types = {*map(type, level)}
-        arrays = {kind for kind in types if issubclass(kind, array_type)}
-        if arrays and any(value.flags.fnc for value in level if type(value) in arrays):
+        array_types = {kind for kind in types if issubclass(kind, array_type)}
+        if array_types and any(value.flags.fnc for value in level if type(value) in array_types):
             return True
-        containers = {kind for kind in types if issubclass(kind, list | tuple | dict)}
-        if not containers:
+
+        container_types = {kind for kind in types if issubclass(kind, list | tuple | dict)}
+        if not container_types:
             break
-        if depth or types != containers:  # Inner containers are often shared between jobs, and need only one visit.
-            level = [*{id(value): value for value in level if type(value) in containers}.values()]
+        if (
+            depth or types != container_types
+        ):  # Inner containers are often shared between jobs, and need only one visit.
+            level = [*{id(value): value for value in level if type(value) in container_types}.values()]
         level = gc.get_referents(*level)
     return False

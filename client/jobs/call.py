@@ -43,45 +43,53 @@ def _call(
     yield from wait_for_lanes(connection, deadline)
     queue = spec.queue
     (_, header, properties) = spec.pack(body, is_checked=False)
+
     # The job must not start after the caller has given up, even if the connection is lost and `job_cancel` cannot be
     # sent. So the job gets a ttl as long as the timeout.
-    bounded = deadline.timeout_s is not None and not keep and "ttl_ms" not in properties
-    if bounded:
+    has_timeout_ttl = deadline.timeout_s is not None and not keep and "ttl_ms" not in properties
+    if has_timeout_ttl:
         properties["ttl_ms"] = max(1, deadline.wait_ms(DELAY_MAX_MS))
     payload = pack([body], None if header is None else [header])
+
     # Keep the first wait short: checking whether a pool takes the job needs the job's offset, which comes with the
     # reply.
     wait_ms = deadline.wait_ms(round(idle.PATIENCE_S * 1000))
-    asked = {"queue": queue, "wait_ms": wait_ms, **properties}
-    abandon = None if keep else lambda answer: _abandon(connection, _job_args(queue, answer))
-    request = yield Request("call", asked, payload, wait_ms=wait_ms, orphaned=abandon)
+    call_args = {"queue": queue, "wait_ms": wait_ms, **properties}
+    abandon = None if keep else lambda reply: _abandon(connection, _job_args(queue, reply))
+    request = yield Request("call", call_args, payload, wait_ms=wait_ms, orphaned=abandon)
+
     offset = int(request.body["offset"])
     terms = connection.session.terms
-    count = terms.count
+    term_count = terms.count
     job_args = _job_args(queue, request)
     abandon = None if keep else lambda _: _abandon(connection, job_args)
+
     if request.body["status"] in UNFINISHED and not deadline.over:
         Background(connection, idle.look(queue, offset))
-    while (status := request.body["status"]) in UNFINISHED or (bounded and request.body.get("reason") == TTL_OVER):
+    while (status := request.body["status"]) in UNFINISHED or (
+        has_timeout_ttl and request.body.get("reason") == TTL_OVER
+    ):
         if deadline.over or status not in UNFINISHED:
             hint = "wait longer"
             with contextlib.suppress(PenstockError):
                 hint = (yield from why_late(queue, offset)) if status in UNFINISHED else hint
             if not keep:
                 yield from _give_up(job_args)
-                why = "" if hint == "wait longer" else f"{hint}; "
-                hint = f"{why}the job will not continue: use a longer timeout, or keep=True"
-            late = f"within {deadline.timeout_s:g} s"
-            raise make_overdue(f"job {queue}/{offset} is {status} and did not end {late}", hint)
+                cause_prefix = "" if hint == "wait longer" else f"{hint}; "
+                hint = f"{cause_prefix}the job will not continue: use a longer timeout, or keep=True"
+            within_text = f"within {deadline.timeout_s:g} s"
+            raise make_overdue(f"job {queue}/{offset} is {status} and did not end {within_text}", hint)
+
         wait_ms = deadline.wait_ms(PARK_MS)
         request = yield Request("job_result", {**job_args, "wait_ms": wait_ms}, wait_ms=wait_ms, orphaned=abandon)
-        if count != terms.count:
+        if term_count != terms.count:
             from .restores import find_lost, make_error  # imported here because few programs need it
 
-            term = terms.find_next(count)
-            count = terms.count
+            term = terms.find_next(term_count)
+            term_count = terms.count
             if (yield from find_lost(queue, term, {offset: 0})):
                 raise make_error(queue, offset)
+
     outcome = JobOutcome.from_answer(queue, offset, request)
     yield from fetch_large([outcome])
     if outcome.status != JobStatus.DEAD:  # Its dead letter stays, so lists must go on showing the job.
@@ -91,8 +99,8 @@ def _call(
     return outcome.result()
 
 
-def _job_args(queue: str, answer: Request) -> dict[str, Any]:
-    return {"queue": queue, "offset": answer.body["offset"], **QueueRef.of_reply(queue, answer.body).args}
+def _job_args(queue: str, reply: Request) -> dict[str, Any]:
+    return {"queue": queue, "offset": reply.body["offset"], **QueueRef.of_reply(queue, reply.body).args}
 
 
 def _give_up(job_args: Mapping[str, Any]) -> Steps[None]:
@@ -108,8 +116,8 @@ def _give_up(job_args: Mapping[str, Any]) -> Steps[None]:
 def _abandon(connection: BaseConnection, job_args: Mapping[str, Any]) -> list[Request]:
     """Return the requests that do the same as `_give_up`. The connection sends them if the caller was cancelled."""
 
-    def forget(asked: Request) -> None:
-        if asked.error is None and asked.body["status"] != JobStatus.DEAD:
+    def forget(result_request: Request) -> None:
+        if result_request.error is None and result_request.body["status"] != JobStatus.DEAD:
             connection.ask(Request("job_forget", job_args))
 
     return [

@@ -47,12 +47,12 @@ def command_job(
 
     Raises InvalidArgument if the command is invalid.
     """
-    given = several(command, "command", 'strings, such as ["./simulate", "--x", "3"]')
-    words = [os.fspath(word) if isinstance(word, os.PathLike) else word for word in given]
+    arguments = several(command, "command", 'strings, such as ["./simulate", "--x", "3"]')
+    argv = [os.fspath(word) if isinstance(word, os.PathLike) else word for word in arguments]
     directory = _on_the_pool(cwd) if os.name == "nt" else os.path.abspath(cwd or ".")
     environment = dict(env or {})
-    check_command(words, directory, environment)
-    return {"command": words, "cwd": directory, "env": environment, "final": final}
+    check_command(argv, directory, environment)
+    return {"command": argv, "cwd": directory, "env": environment, "final": final}
 
 
 def _on_the_pool(cwd: str | os.PathLike[str] | None) -> str | None:
@@ -81,14 +81,16 @@ def check_command(
         raise InvalidArgument("command names no program", 'give its strings, such as ["./simulate", "--x", "3"]')
     if umask is not None and not 0 <= umask <= 0o777:
         raise InvalidArgument(f"umask is {umask}", "give a number from 0 to 0o777")
+
     env = {**(inherited or {}), **(env or {})}
     texts = {"command": command, "cwd": [cwd or ""], "env": [*env, *env.values()]}
     for name, values in texts.items():
         for value in values:
             if not isinstance(value, str) or "\0" in value or not _encodes(value):
                 raise InvalidArgument(f"{name} has {shown(value)}", "give strings in UTF-8, without NUL characters")
-    if wrong := [name for name in env or {} if not name or "=" in name]:
-        raise InvalidArgument(f"env has the name {shown(wrong[0])}", "a name must not be empty or contain =")
+
+    if invalid_names := [name for name in env or {} if not name or "=" in name]:
+        raise InvalidArgument(f"env has the name {shown(invalid_names[0])}", "a name must not be empty or contain =")
 
 
 def whole_environment() -> tuple[dict[str, Any], list[str]]:
@@ -98,21 +100,29 @@ def whole_environment() -> tuple[dict[str, Any], list[str]]:
     """
     umask = os.umask(0o077)
     os.umask(umask)
-    wanted = {
+    variables = {
         name: value for name, value in os.environ.items() if not name.startswith("PENSTOCK_") and "pstk1_" not in value
     }
-    unsent = [name for name, value in wanted.items() if not name or not _encodes(name + value)]
-    return {"inherited": {name: value for name, value in wanted.items() if name not in unsent}, "umask": umask}, unsent
+    unsendable_names = [name for name, value in variables.items() if not name or not _encodes(name + value)]
+    return {
+        "inherited": {name: value for name, value in variables.items() if name not in unsendable_names},
+        "umask": umask,
+    }, unsendable_names
 
 
-def other_executable(name: str, submitters: str, pools: str | None) -> str:
+def other_executable(name: str, submitter_path: str, pool_path: str | None) -> str:
     """Return a warning if the pool finds a different executable than the submitter's shell, and "" otherwise.
 
     Only the directories are resolved, because the `python` of a virtual environment is a link to the system's Python.
     """
-    if pools is None or os.path.realpath(os.path.dirname(pools)) == os.path.realpath(os.path.dirname(submitters)):
+    if pool_path is None or os.path.realpath(os.path.dirname(pool_path)) == os.path.realpath(
+        os.path.dirname(submitter_path)
+    ):
         return ""
-    return f"the pool runs {pools} for `{name}`, but your shell would run {submitters}: to run that, add --env PATH"
+    return (
+        f"the pool runs {pool_path} for `{name}`, but your shell would run {submitter_path}: "
+        "to run that, add --env PATH"
+    )
 
 
 def is_excerpt(text: str) -> bool:

@@ -33,20 +33,21 @@ class BaseCompleted(Generic[J]):
         self._completions.add([jobs] if isinstance(jobs, BaseJob) else jobs)
 
     def _next(self) -> Steps[J | None]:
-        found = yield from self._wait(Deadline(None))
-        return found.popleft() if found else None
+        ended_jobs = yield from self._wait(Deadline(None))
+        return ended_jobs.popleft() if ended_jobs else None
 
     def _all_ended(self, timeout: Duration | None) -> Steps[list[J]]:
-        found = yield from self._wait(Deadline(timeout))
-        ended = [*found]
-        found.clear()
-        return ended
+        ended_jobs = yield from self._wait(Deadline(timeout))
+        result = [*ended_jobs]
+        ended_jobs.clear()
+        return result
 
     def _wait(self, deadline: Deadline) -> Steps[deque[J]]:
         check = self._check
         self._check = None
         if check is not None:
             yield from check
+
         while not self._ended and not self._completions.over:
             self._ended.extend((yield from self._completions.more(deadline.wait_ms(WAIT_MS))))
             if deadline.over:

@@ -35,15 +35,15 @@ OTHERS_BYTES = 64 << 10  # a waiting program tolerates this many bytes of other 
 J = TypeVar("J", bound=BaseJob)
 
 
-def outcomes_in(queue: str, answer: Request) -> Steps[list[JobOutcome]]:
+def outcomes_in(queue: str, reply: Request) -> Steps[list[JobOutcome]]:
     """Decode a reply to `outcomes`, and mark the outcomes that other code has computed."""
-    bodies = wire.unpack_payload(answer.data)[0] if answer.data else []
-    found: list[JobOutcome] = []
-    for first, count, status, reason in answer.body["outcomes"]:
+    bodies = wire.unpack_payload(reply.data)[0] if reply.data else []
+    outcomes: list[JobOutcome] = []
+    for first, count, status, reason in reply.body["outcomes"]:
         for offset in range(first, first + count):
-            found.append(JobOutcome(queue, offset, status, bodies[len(found)] if bodies else None, reason))
-    yield from other_code.mark(queue, answer.body, found)
-    return found
+            outcomes.append(JobOutcome(queue, offset, status, bodies[len(outcomes)] if bodies else None, reason))
+    yield from other_code.mark(queue, reply.body, outcomes)
+    return outcomes
 
 
 class OutcomeStream:
@@ -63,47 +63,53 @@ class OutcomeStream:
         """Return the next outcomes, or [] if no job finishes within `wait_ms`. Large results are stubs."""
         return (yield from self._read(wait_ms, {}))
 
-    def _read(self, wait_ms: int, more: Mapping[str, Any]) -> Steps[list[JobOutcome]]:
-        args = {"queue": self._queue, "after": self.cursor, "limit": OUTCOMES_MAX, "wait_ms": wait_ms, **more}
-        answer = yield Request("outcomes", args, wait_ms=wait_ms)
-        found = yield from outcomes_in(self._queue, answer)
-        self.cursor, self.logged = int(answer.body["next"]), answer.body.get("logged", ())
-        self.saved = answer.body.get("saved", ())
-        return found
+    def _read(self, wait_ms: int, extra_args: Mapping[str, Any]) -> Steps[list[JobOutcome]]:
+        args = {"queue": self._queue, "after": self.cursor, "limit": OUTCOMES_MAX, "wait_ms": wait_ms, **extra_args}
+        reply = yield Request("outcomes", args, wait_ms=wait_ms)
+        outcomes = yield from outcomes_in(self._queue, reply)
+        self.cursor, self.logged = int(reply.body["next"]), reply.body.get("logged", ())
+        self.saved = reply.body.get("saved", ())
+        return outcomes
 
-    def read_own(self, wait_ms: int, own: Callable[[], Container[int]], may_filter: bool) -> Steps[list[JobOutcome]]:
-        """Like `read`, but avoid the results of other programs. `own` returns the offsets of the caller's jobs.
+    def read_own(
+        self, wait_ms: int, get_own_offsets: Callable[[], Container[int]], may_filter: bool
+    ) -> Steps[list[JobOutcome]]:
+        """Like `read`, but avoid the results of other programs. `get_own_offsets` lists the caller's jobs.
 
         The outcomes of other jobs are returned too, but may lack their results. After a reply that had nothing, or that
         had large results of other jobs, the outcomes are first read without results. `may_filter` is false for a broker
         that cannot do that.
         """
-        before = self.cursor
-        was_choosy = self._is_choosy
-        found = yield from self._read(wait_ms, {"bodies": False} if was_choosy else {})
-        offsets = own()
-        if not was_choosy:
-            wasted = sum([len(it.data) for it in found if it.data and it.offset not in offsets])
-            self._is_choosy = may_filter and (not found or wasted > OTHERS_BYTES)
-            return found
-        wanted = sorted([it.offset for it in found if it.offset in offsets])
-        self._is_choosy = len(wanted) < len(found) or not found
-        others = [it for it in found if it.offset not in offsets]
-        return others + (yield from self._with_results(before, self.cursor, spans_of(wanted)))
+        start_cursor = self.cursor
+        skipped_results = self._is_choosy
+        outcomes = yield from self._read(wait_ms, {"bodies": False} if skipped_results else {})
+        own_offsets = get_own_offsets()
+
+        if not skipped_results:
+            wasted_bytes = sum(
+                [len(outcome.data) for outcome in outcomes if outcome.data and outcome.offset not in own_offsets]
+            )
+            self._is_choosy = may_filter and (not outcomes or wasted_bytes > OTHERS_BYTES)
+            return outcomes
+
+        needed_offsets = sorted([outcome.offset for outcome in outcomes if outcome.offset in own_offsets])
+        self._is_choosy = len(needed_offsets) < len(outcomes) or not outcomes
+        foreign_outcomes = [outcome for outcome in outcomes if outcome.offset not in own_offsets]
+        return foreign_outcomes + (yield from self._with_results(start_cursor, self.cursor, spans_of(needed_offsets)))
 
     def _with_results(self, cursor: int, end: int, spans: Sequence[Span]) -> Steps[list[JobOutcome]]:
         """Read the outcomes of some jobs again, with their results. They lie between the two log positions."""
-        found: list[JobOutcome] = []
+        outcomes: list[JobOutcome] = []
         for first in range(0, len(spans), RANGES_MAX):
             jobs = spans[first : first + RANGES_MAX]
             after = cursor
-            count = len(found) + sum([count for _, count in jobs])
-            while after < end and len(found) < count:
+            count = len(outcomes) + sum([count for _, count in jobs])
+            while after < end and len(outcomes) < count:
                 args = {"queue": self._queue, "after": after, "limit": OUTCOMES_MAX, "wait_ms": 0, "jobs": jobs}
-                answer = yield Request("outcomes", args)
-                found += yield from outcomes_in(self._queue, answer)
-                after = int(answer.body["next"]) if answer.body["outcomes"] or answer.body.get("more") else end
-        return found
+                reply = yield Request("outcomes", args)
+                outcomes += yield from outcomes_in(self._queue, reply)
+                after = int(reply.body["next"]) if reply.body["outcomes"] or reply.body.get("more") else end
+        return outcomes
 
 
 class Completions(Generic[J]):
@@ -146,6 +152,7 @@ class Completions(Generic[J]):
             queue = job._ref = self._refs.setdefault((job.queue, job._ref.incarnation), job._ref)
             self._waiting.setdefault(queue, {}).setdefault(job.offset, []).append(job)
             self._new.setdefault(queue, []).append(job)
+
         queue, waiting = next(iter(self._waiting.items()))
         return explained(self._deadline, queue.name, next(iter(waiting)), within(self._deadline, self._more(wait_ms)))
 
@@ -157,19 +164,24 @@ class Completions(Generic[J]):
     def _more(self, wait_ms: int) -> Steps[list[J]]:
         if not self._round:
             if self._deadline.over and self._round is not None:
-                first = next(f"{ref.name}/{offset}" for ref, waiting in self._waiting.items() for offset in waiting)
-                raise not_ended(self._deadline, first, sum(map(len, self._waiting.values())))
+                example_id = next(
+                    f"{ref.name}/{offset}" for ref, waiting in self._waiting.items() for offset in waiting
+                )
+                raise not_ended(self._deadline, example_id, sum(map(len, self._waiting.values())))
             self._round = deque(self._waiting)
+
         queue = self._round[0]
         waiting = self._waiting[queue]
         if queue in self._rewound:
             self._rewound.remove(queue)
             del self._streams[queue]
             self._new[queue] = [job for jobs in waiting.values() for job in jobs]
+
         if queue in self._new:
             ended = yield from queue.tie(self._begin(queue, waiting), self)
         else:
             ended = yield from queue.tie(self._read(queue, waiting, wait_ms), self)
+
         self._round.popleft()
         if not waiting:
             del self._waiting[queue]
@@ -182,32 +194,39 @@ class Completions(Generic[J]):
         for queue, stream in self._streams.items():
             if terms.rewind(self._terms, stream.cursor) < stream.cursor:
                 self._rewound.add(queue)
-        yield from check_handles(job for some in self._waiting.values() for jobs in some.values() for job in jobs)
+        yield from check_handles(
+            job for jobs_by_offset in self._waiting.values() for jobs in jobs_by_offset.values() for job in jobs
+        )
         self._terms = count
 
     def _begin(self, ref: QueueRef, waiting: dict[int, list[J]]) -> Steps[list[J]]:
         """Return the newly added jobs of a queue that finished too early to appear in the queue's outcome stream."""
         queue = ref.name
-        new = self._new[ref]
+        new_jobs = self._new[ref]
         stream = self._streams.get(ref)
         if stream is None:
             # A job that another process submitted has no known log position, so start at the current end of the log.
-            cursor = min(job.cursor for job in new) or (yield from present_cursor())
+            cursor = min(job.cursor for job in new_jobs) or (yield from present_cursor())
             stream = OutcomeStream(queue, cursor)
+
         ended: list[J] = []
-        for info in (yield from statuses(queue, {job.offset: None for job in new if job.cursor < stream.cursor})):
+        for info in (yield from statuses(queue, {job.offset: None for job in new_jobs if job.cursor < stream.cursor})):
             must_exist(queue, info)
             if info.status not in UNFINISHED:
                 for job in waiting.pop(info.offset, ()):
                     job.info = info
                     ended.append(job)
+
         self._streams[ref] = stream
         del self._new[ref]
         return ended
 
     def _read(self, queue: QueueRef, waiting: dict[int, list[J]], wait_ms: int) -> Steps[list[J]]:
         if self._patience.over:
-            yield from self._patience.look({it.name: spans_of(sorted(some)) for it, some in self._waiting.items()})
+            yield from self._patience.look(
+                {ref.name: spans_of(sorted(jobs_by_offset)) for ref, jobs_by_offset in self._waiting.items()}
+            )
+
         outcomes = yield from self._streams[queue].read(self._deadline.wait_ms(wait_ms // len(self._waiting)))
         ended: list[J] = []
         yield from complete([outcome for outcome in outcomes if outcome.offset in waiting])
@@ -215,6 +234,7 @@ class Completions(Generic[J]):
             for job in waiting.pop(outcome.offset, ()):
                 job.ended(outcome)
                 ended.append(job)
+
         if ended:
             self._patience.renew()
         return ended
@@ -222,9 +242,9 @@ class Completions(Generic[J]):
 
 def not_ended(deadline: Deadline, job: str, count: int) -> Timeout:
     """Return the error for `count` jobs that are unfinished at the deadline. `job` is the id of one of them."""
-    late = f"within {deadline.timeout_s:g} s" if deadline.timeout_s else "yet"
-    which = f"job {job}" if count == 1 else f"{count} jobs, such as {job},"
-    return make_overdue(f"{which} did not end {late}", "wait longer")
+    when_text = f"within {deadline.timeout_s:g} s" if deadline.timeout_s else "yet"
+    subject = f"job {job}" if count == 1 else f"{count} jobs, such as {job},"
+    return make_overdue(f"{subject} did not end {when_text}", "wait longer")
 
 
 def present_cursor() -> Steps[int]:
@@ -240,12 +260,12 @@ def present_cursor() -> Steps[int]:
 
 def ended_without_outcome(queue: str, waiting: Iterable[int]) -> Steps[list[JobOutcome]]:
     """Return outcomes for the `waiting` jobs that a plain consumer has acked, or that have expired."""
-    found = []
+    outcomes = []
     for info in (yield from statuses(queue, waiting)):
         must_exist(queue, info)
         if info.status == JobStatus.EXPIRED or info.reason == ACKED:
-            found.append(JobOutcome(queue, info.offset, info.status, None, info.reason))
-    return found
+            outcomes.append(JobOutcome(queue, info.offset, info.status, None, info.reason))
+    return outcomes
 
 
 def must_exist(queue: str, info: JobInfo) -> None:
@@ -256,12 +276,12 @@ def must_exist(queue: str, info: JobInfo) -> None:
 
 def statuses(queue: str, offsets: Iterable[int]) -> Steps[list[JobInfo]]:
     """Return the current status of these jobs, using as many requests as necessary."""
-    wanted = list(offsets)
-    found: list[JobInfo] = []
-    for start in range(0, len(wanted), STATUSES_MAX):
-        answer = yield Request("job_status", {"queue": queue, "offsets": wanted[start : start + STATUSES_MAX]})
-        found += map(JobInfo.from_body, answer.body["jobs"])
-    return found
+    offset_list = list(offsets)
+    infos: list[JobInfo] = []
+    for start in range(0, len(offset_list), STATUSES_MAX):
+        reply = yield Request("job_status", {"queue": queue, "offsets": offset_list[start : start + STATUSES_MAX]})
+        infos += map(JobInfo.from_body, reply.body["jobs"])
+    return infos
 
 
 def drain(queue: str, timeout: Duration | None) -> Steps[list[JobOutcome]]:
@@ -272,25 +292,27 @@ def drain(queue: str, timeout: Duration | None) -> Steps[list[JobOutcome]]:
 
 def _drain(queue: str, deadline: Deadline) -> Steps[list[JobOutcome]]:
     stream = OutcomeStream(queue)
-    patience = Patience()
-    found: dict[int, JobOutcome] = {}
+    idle_check = Patience()
+    outcome_by_offset: dict[int, JobOutcome] = {}
     while True:
         # Count the unfinished jobs before reading outcomes. If the count is 0, all outcomes are already stored, and an
         # empty reply means that all have been read. In the opposite order, a job that finishes in between would be
         # missed.
         body = (yield Request("describe", {"name": queue})).body
-        waiting = unfinished(body)
-        wait_ms = deadline.wait_ms(WAIT_MS) if waiting else 0
+        unfinished_count = unfinished(body)
+        wait_ms = deadline.wait_ms(WAIT_MS) if unfinished_count else 0
         while outcomes := (yield from stream.read(wait_ms)):
             yield from complete(outcomes)
-            found.update((outcome.offset, outcome) for outcome in outcomes)
+            outcome_by_offset.update((outcome.offset, outcome) for outcome in outcomes)
             wait_ms = 0
-            patience.renew()
-        if not waiting:
-            return [found[offset] for offset in sorted(found)]
-        if patience.over:
-            yield from patience.look({queue: ()})
+            idle_check.renew()
+
+        if not unfinished_count:
+            return [outcome_by_offset[offset] for offset in sorted(outcome_by_offset)]
+        if idle_check.over:
+            yield from idle_check.look({queue: ()})
         if deadline.over:
             raise make_overdue(
-                f"{waiting} jobs of {queue!r} are not done within {deadline.timeout_s:g} s", "is a pool running?"
+                f"{unfinished_count} jobs of {queue!r} are not done within {deadline.timeout_s:g} s",
+                "is a pool running?",
             )

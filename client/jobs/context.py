@@ -83,17 +83,20 @@ def on_enqueue(function: F) -> F:
 
 def run_hooks(queue: str, task: str | None, options: Mapping[str, Any]) -> tuple[Mapping[str, Any], dict[str, Any]]:
     """Return the options of some jobs, and the headers to add. Raises InvalidArgument, or what a hook raises."""
-    given = one_header(options.get("headers"), None) or {}
+    explicit_headers = one_header(options.get("headers"), None) or {}
     tenant = options.get("tenant")
-    job = NewJob(queue, task, {**given}, tenant)
+    job = NewJob(queue, task, {**explicit_headers}, tenant)
     for hook in hooks:
         call_hook(partial(hook, job))
-    added = {name: value for name, value in (one_header(job.headers, None) or {}).items() if name not in given}
+
+    added_headers = {
+        name: value for name, value in (one_header(job.headers, None) or {}).items() if name not in explicit_headers
+    }
     if (tenant := job.tenant if tenant is None else tenant) is not None:
-        added[OWN_TENANT] = tenant = PROPERTIES["tenant"].of_one.pack(tenant, "tenant")
+        added_headers[OWN_TENANT] = tenant = PROPERTIES["tenant"].of_one.pack(tenant, "tenant")
         options = {**options, "tenant": tenant}
         ids = options["ids"][:1] if isinstance(options.get("ids"), list | tuple) else ()
-        for id in map(str, filter(None, [options.get("id"), options.get("once"), *ids])):
-            if str(tenant) not in id and not RANDOM.search(id):
+        for unique_key in map(str, filter(None, [options.get("id"), options.get("once"), *ids])):
+            if str(tenant) not in unique_key and not RANDOM.search(unique_key):
                 warn_once(f"all tenants share the ids of {task or queue}, so put the tenant into `id` and `once`")
-    return options, added
+    return options, added_headers

@@ -30,24 +30,24 @@ _PICKLE: Final = "an executor has pickled it: call pickle.loads if you trust the
 
 def rows_between(queue: str, first: int, end: int, arguments: bool) -> Steps[dict[int, JobRow]]:
     """Return the JobRow of each job whose offset is in [first, end), keyed by offset."""
-    known: dict[int, JobRow] = {}
+    rows: dict[int, JobRow] = {}
     after: int | None = first - 1
     while after is not None and after < end - 1:
         page = yield from search_jobs(queue, False, min(ITEMS_MAX, end - 1 - after), after, arguments, {})
-        known |= {at: job for job in page.jobs if (at := int(job.id.rpartition("/")[2])) < end}
+        rows |= {offset: job for job in page.jobs if (offset := int(job.id.rpartition("/")[2])) < end}
         after = page.next
-    return known
+    return rows
 
 
 class Decoders:
     """Gives the jobs of one queue their decimals and enums, and warns once if it cannot.
 
-    `own` is the decoder of all jobs, if it is known. With `typed`, results get all their types or raise an error.
+    `decoder` is the decoder of all jobs, if it is known. With `typed`, results get all their types or raise an error.
     """
 
-    def __init__(self, queue: str, own: Any = None, typed: bool = False) -> None:
+    def __init__(self, queue: str, decoder: Any = None, typed: bool = False) -> None:
         self._queue = queue
-        self._own = own
+        self._own = decoder
         self._typed = typed
         self._has_warned = False
         self._by_name = decoders.get(queue, dict)()
@@ -60,20 +60,28 @@ class Decoders:
             name = (rows[offset].task or "") if offset in rows else BUNDLED
             if without_suffix(name) == BUNDLED or not (name in self._by_name or name in self._is_converted):
                 info = (yield Request("job_info", {"queue": self._queue, "offset": offset})).body
-                module, _, short = str(info["headers"].get(TARGET, "")).partition(":")
-                name = full if (full := f"{module}.{short}") in self._by_name else short or info["task"] or ""
+                module, _, short_name = str(info["headers"].get(TARGET, "")).partition(":")
+                name = (
+                    full_name
+                    if (full_name := f"{module}.{short_name}") in self._by_name
+                    else short_name or info["task"] or ""
+                )
                 self._is_converted[name] = TYPED in info["headers"]
             self._names[offset] = name
 
     def attach(self, outcomes: Sequence[JobOutcome]) -> Steps[None]:
         """Make the outcomes of consecutive jobs decode their values. Plain results of plain tasks cost no request."""
-        has_types = any(each and each.returns is not None for each in self._by_name.values())
-        done = [it for it in outcomes if it.data and (has_types or _is_suspect(it.data))]
+        has_types = any(decoder and decoder.returns is not None for decoder in self._by_name.values())
+        candidates = [outcome for outcome in outcomes if outcome.data and (has_types or _is_suspect(outcome.data))]
         rows: dict[int, JobRow] = {}
         with suppress(PermissionDenied):  # A worker may lack the right to search, and `learn` then asks for each job.
-            rows = (yield from rows_between(self._queue, done[0].offset, done[-1].offset + 1, False)) if done else {}
-        yield from self.learn([outcome.offset for outcome in done], rows)
-        for outcome in done:
+            rows = (
+                (yield from rows_between(self._queue, candidates[0].offset, candidates[-1].offset + 1, False))
+                if candidates
+                else {}
+            )
+        yield from self.learn([outcome.offset for outcome in candidates], rows)
+        for outcome in candidates:
             outcome._unpack = partial(self.result, outcome.offset)
 
     def result(self, offset: int, data: bytes) -> Any:
@@ -89,21 +97,21 @@ class Decoders:
             self._complain(offset, _PICKLE)
         return unpack(data)
 
-    def arguments(self, offset: int, plain: Any) -> Any:
+    def arguments(self, offset: int, arguments: Any) -> Any:
         name = self._names.get(offset, "")
-        if (decoder := self._own or self._by_name.get(name)) and isinstance(plain, dict):
-            plain = dict(plain)
-            for key, value in plain.items():
+        if (decoder := self._own or self._by_name.get(name)) and isinstance(arguments, dict):
+            arguments = dict(arguments)
+            for key, value in arguments.items():
                 try:
-                    plain[key] = decoder.argument(key, value)
+                    arguments[key] = decoder.argument(key, value)
                 except InvalidArgument as error:
                     self._complain(offset, f"it does not fit its annotation: {error.message}")
         elif self._is_converted.get(name):
             self._complain(offset, _IMPORT)
-        return plain
+        return arguments
 
-    def _complain(self, offset: int, why: str) -> None:
-        text = f"a value of job {self._queue}/{offset} cannot get its type back, because {why}"
+    def _complain(self, offset: int, reason: str) -> None:
+        text = f"a value of job {self._queue}/{offset} cannot get its type back, because {reason}"
         if self._typed:
             raise InvalidArgument(text)
         if not self._has_warned:
@@ -114,15 +122,15 @@ class Decoders:
 def as_parents(queue: str, outcomes: Sequence[JobOutcome], typed: bool) -> Steps[None]:
     """Make outcomes decode their values for a child. Of a Django task's stored result, that is the return value."""
 
-    def returned(decode: Callable[[bytes], Any], data: bytes) -> Any:
+    def decode_return_value(decode: Callable[[bytes], Any], data: bytes) -> Any:
         match value := decode(data):
-            case {"return_value": inner, "call": {"args": _, "kwargs": _, "about": _}} if len(value) == 2:
-                return inner
+            case {"return_value": return_value, "call": {"args": _, "kwargs": _, "about": _}} if len(value) == 2:
+                return return_value
         return value
 
     yield from Decoders(queue, typed=typed).attach(outcomes)
     for outcome in outcomes:
-        outcome._unpack = partial(returned, outcome._unpack or unpack)
+        outcome._unpack = partial(decode_return_value, outcome._unpack or unpack)
 
 
 def _is_suspect(data: bytes) -> bool:

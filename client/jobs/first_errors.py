@@ -46,32 +46,34 @@ def info_of(id: str, child: Mapping[str, Any] | None = None) -> Steps[dict[str, 
     If the job is read as a parent, `child` has the details of its child.
     """
     queue, offset = parse_id(id)
-    tied = QueueRef.of_parent(queue, child.get(INCARNATIONS)).args if child and child["parents"] else {}
+    incarnation_args = QueueRef.of_parent(queue, child.get(INCARNATIONS)).args if child and child["parents"] else {}
     try:
-        info: dict[str, Any] = (yield Request("job_info", {"queue": queue, "offset": offset, **tied})).body
+        info: dict[str, Any] = (yield Request("job_info", {"queue": queue, "offset": offset, **incarnation_args})).body
     except (PermissionDenied, NotFound, InvalidArgument):
         return None
     return info
 
 
-def first_error(info: dict[str, Any] | None, parent: str, known: dict[str, FirstError]) -> Steps[FirstError]:
+def first_error(info: dict[str, Any] | None, parent: str, cache: dict[str, FirstError]) -> Steps[FirstError]:
     """Follow the cancellations from a failed parent to the first error.
 
-    `info` has the details of the cancelled child. `known` caches the answers by job id.
+    `info` has the details of the cancelled child. `cache` caches the answers by job id.
     """
-    if len(known) > KNOWN_MAX:
-        known.clear()
+    if len(cache) > KNOWN_MAX:
+        cache.clear()
+
     path: dict[str, None] = {}
-    while parent not in known:
+    while parent not in cache:
         path[parent], info = None, (yield from info_of(parent, info))
         if info is None or not (info["reason"] or info["status"] == JobStatus.DEAD):
-            known[parent] = FirstError(parent)
-        elif (earlier := failed_parent(info["status"], info["reason"])) is None or earlier in path:
-            known[parent] = FirstError(parent, info["status"], info["error"], info["reason"], _stage_of(info))
+            cache[parent] = FirstError(parent)
+        elif (next_parent := failed_parent(info["status"], info["reason"])) is None or next_parent in path:
+            cache[parent] = FirstError(parent, info["status"], info["error"], info["reason"], _stage_of(info))
         else:
-            parent = earlier
-    known |= dict.fromkeys(path, known[parent])
-    return known[parent]
+            parent = next_parent
+
+    cache |= dict.fromkeys(path, cache[parent])
+    return cache[parent]
 
 
 def _stage_of(info: dict[str, Any]) -> str:
@@ -80,5 +82,5 @@ def _stage_of(info: dict[str, Any]) -> str:
         return str(info["headers"].get(TARGET, "")).partition(":")[2]
     if info["task"] and not pool_option(info["task"]):
         return str(info["task"])
-    found = _FRAME.search(job_failed("", info["error"], "").traceback)
-    return found[1] if found else ""
+    match = _FRAME.search(job_failed("", info["error"], "").traceback)
+    return match[1] if match else ""

@@ -44,17 +44,24 @@ def rows_of(frame: Any, labels: Any = None) -> list[dict[str, Any]]:
         columns = [(name, column.to_pylist()) for name, column in zip(frame.column_names, frame.columns, strict=True)]
     else:
         columns = [(column.name, column.to_list()) for column in frame.get_columns()]
+
     names = [name for name, _ in columns]
     for name in names:
         if not isinstance(name, str) or names.count(name) > 1:
-            how = "several columns" if isinstance(name, str) else "a column"
-            raise InvalidArgument(f"the data frame has {how} called {name!r}", "name each column after an argument")
+            columns_text = "several columns" if isinstance(name, str) else "a column"
+            raise InvalidArgument(
+                f"the data frame has {columns_text} called {name!r}", "name each column after an argument"
+            )
+
     rows = zip(*(values for _, values in columns), strict=True) if columns else [()] * len(frame)
     return [{name: value for name, value in zip(names, row, strict=True) if value is not None} for row in rows]
 
 
 def _values_of_pandas(column: Any) -> list[Any]:
-    return [None if gap else _plain(value) for value, gap in zip(column.tolist(), column.isna().tolist(), strict=True)]
+    return [
+        None if is_missing else _plain(value)
+        for value, is_missing in zip(column.tolist(), column.isna().tolist(), strict=True)
+    ]
 
 
 def _plain(value: Any) -> Any:
@@ -65,12 +72,12 @@ def _plain(value: Any) -> Any:
 
 def _columns(rows: Iterable[Mapping[str, Any]]) -> dict[str, list[Any]]:
     """Turn rows into columns of equal length, with None where a row has no value."""
-    listed = [*rows]
-    names = sorted({name: None for row in listed for name in row}, key=lambda name: type(name) is LateName)
-    columns = {str(name): [row.get(name) for row in listed] for name in names}
+    row_list = [*rows]
+    names = sorted({name: None for row in row_list for name in row}, key=lambda name: type(name) is LateName)
+    columns = {str(name): [row.get(name) for row in row_list] for name in names}
     columns["status"] = [*map(str, columns.get("status", ()))]
     for name in columns.keys() & MOMENTS:
-        columns[name] = [each and datetime.fromisoformat(each) for each in columns[name]]
+        columns[name] = [text and datetime.fromisoformat(text) for text in columns[name]]
     return columns
 
 
@@ -113,7 +120,7 @@ def _is_kept(value: Any, stored: Any, warnings: set[str] | None) -> bool:
         names = (key.decode() if isinstance(key, bytes) else key for key in value)
         return _is_kept([*value.values()], [stored[name] for name in names], warnings)
     if isinstance(value, list | tuple | set | frozenset):
-        return all(_is_kept(item, other, warnings) for item, other in zip(value, stored, strict=True))
+        return all(_is_kept(item, stored_item, warnings) for item, stored_item in zip(value, stored, strict=True))
     return bool(value == stored or value != value)
 
 
@@ -121,18 +128,22 @@ def to_arrow(rows: Iterable[Mapping[str, Any]], warnings: set[str] | None = None
     """Return an Arrow table, and the names of the columns that hold JSON because no type of Parquet fits them."""
     arrow = library("pyarrow", "parquet")
     arrays = {}
-    as_json = []
+    json_columns = []
     for name, values in _columns(rows).items():
-        listed = [list_of(value, warnings) for value in values]
+        python_values = [list_of(value, warnings) for value in values]
         try:
-            if len(_kinds(listed)) > 1:
+            if len(_kinds(python_values)) > 1:
                 raise TypeError(name)
-            arrays[name] = arrow.array(listed)
+            arrays[name] = arrow.array(python_values)
             if "struct<>" in str(arrays[name].type):  # Parquet cannot store an empty dictionary.
                 raise TypeError(name)
-            if not _kinds(listed) <= {str, int, float} and not _is_kept(values, arrays[name].to_pylist(), warnings):
+            if not _kinds(python_values) <= {str, int, float} and not _is_kept(
+                values, arrays[name].to_pylist(), warnings
+            ):
                 raise TypeError(name)
         except (arrow.ArrowException, LookupError, TypeError, ValueError, OverflowError):
-            as_json.append(name)
-            arrays[name] = arrow.array([None if it is None else json.dumps(jsonable(it, warnings)) for it in values])
-    return arrow.table(arrays), as_json
+            json_columns.append(name)
+            arrays[name] = arrow.array(
+                [None if value is None else json.dumps(jsonable(value, warnings)) for value in values]
+            )
+    return arrow.table(arrays), json_columns

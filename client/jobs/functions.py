@@ -42,20 +42,21 @@ def function_job(
     pickled: bool,
     final: bool = True,
     pickled_results: bool = False,
-    newer: Mapping[str, Any] | None = None,
+    new_format_call: Mapping[str, Any] | None = None,
 ) -> tuple[str, dict[str, Any]]:
     """Return the task and the arguments of a job that calls this function. Raises InvalidArgument.
 
-    `newer` is the same call in the newer format of the task CALL. It is appended to the pickle, where older pools
-    ignore it.
+    `new_format_call` is the same call in the newer format of the task CALL. It is appended to the pickle, where older
+    pools ignore it.
     """
     if pickled or pickled_results:
         data = _pickle((function, tuple(args), dict(kwargs)))
         has_code = b"_make_function" in data  # cloudpickle emits this name for any bytecode
-        if has_code or newer is not None:
-            appendix = msgpack.packb({"python": PYTHON if has_code else None, "call": newer})
+        if has_code or new_format_call is not None:
+            appendix = msgpack.packb({"python": PYTHON if has_code else None, "call": new_format_call})
             data += appendix + len(appendix).to_bytes(4, "big") + _APPENDIX_END
         return PICKLED, {"call": data, "final": final} | ({"pickled_results": True} if pickled_results else {})
+
     if isinstance(function, partial):  # Python flattens nested partials, so one level is enough
         args = (*function.args, *args)
         kwargs = {**function.keywords, **kwargs}
@@ -73,10 +74,11 @@ def name_of(function: Callable[..., Any]) -> str:
         raise InvalidArgument(f"{function!r} has no name by which a pool could find it", _HOW_ELSE)
     if module == "__main__":
         raise InvalidArgument(f"{path} is defined in the program itself, where no pool can import it", _HOW_ELSE)
-    found: Any = sys.modules.get(module)
+
+    imported: Any = sys.modules.get(module)
     for part in path.split("."):
-        found = getattr(found, part, None)
-    if found is None or found != function:  # not `is`: each lookup creates a new bound method
+        imported = getattr(imported, part, None)
+    if imported is None or imported != function:  # not `is`: each lookup creates a new bound method
         raise InvalidArgument(f"{module}.{path} is not what a pool would find under this name", _HOW_ELSE)
     return f"{module}:{path}"
 
@@ -86,27 +88,27 @@ def appendix_of(call: bytes) -> dict[str, Any]:
     if not call.endswith(_APPENDIX_END):
         return {}
     end = len(call) - len(_APPENDIX_END) - 4
-    found: dict[str, Any] = msgpack.unpackb(call[end - int.from_bytes(call[end : end + 4], "big") : end])
-    return found
+    appendix: dict[str, Any] = msgpack.unpackb(call[end - int.from_bytes(call[end : end + 4], "big") : end])
+    return appendix
 
 
-def other_python(of_call: str | None, of_pools: Sequence[str]) -> InvalidArgument:
+def other_python(call_version: str | None, pool_versions: Sequence[str]) -> InvalidArgument:
     """Return the error for a call whose bytecode no pool can run, because the Python versions differ.
 
-    `of_call` is the version that pickled the call, or None for this process's version. `of_pools` lists the pools'
-    versions.
+    `call_version` is the version that pickled the call, or None for this process's version. `pool_versions` lists
+    the pools' versions.
     """
-    ours = _python_name(of_call or PYTHON)
-    theirs = " and ".join(map(_python_name, of_pools))
+    call_python = _python_name(call_version or PYTHON)
+    pool_pythons = " and ".join(map(_python_name, pool_versions))
     return InvalidArgument(
-        f"the call was pickled by {ours}, and its pool runs {theirs}",
-        f"start a pool with {ours}, or move the function into a module, whose source runs on any version",
+        f"the call was pickled by {call_python}, and its pool runs {pool_pythons}",
+        f"start a pool with {call_python}, or move the function into a module, whose source runs on any version",
     )
 
 
 def _python_name(tag: str) -> str:
-    found = re.fullmatch(r"cpython-(\d)(\d+)", tag)
-    return tag if found is None else f"Python {found[1]}.{found[2]}"
+    match = re.fullmatch(r"cpython-(\d)(\d+)", tag)
+    return tag if match is None else f"Python {match[1]}.{match[2]}"
 
 
 def unpicklable(error: Exception) -> InvalidArgument:

@@ -45,22 +45,22 @@ def with_idle_warning(connection: BaseConnection, queue: str, offset: int, steps
     """Run `steps`, which wait for a job, and log a warning meanwhile if no pool takes the job."""
     from ..connection.background import Background
 
-    looking = Background(connection, look(queue, offset, PATIENCE_S))
+    idle_check = Background(connection, look(queue, offset, PATIENCE_S))
     try:
         return (yield from steps)
     finally:
-        looking.cancel()
+        idle_check.cancel()
 
 
 def look(queue: str, offset: int, after_s: float = 0) -> Steps[None]:
-    """Warn if no pool takes this job. In a task, look until the job ends, because it may need a rank only later."""
-    why = ""
+    """Warn if no pool takes this job. In a task, check until the job ends, because it may need a rank only later."""
+    reported_problem = ""
     with suppress(PenstockError):  # ignore errors here, because the caller that waits for the job gets them too
         if after_s:
             yield Wait(lambda: False, after_s)
         while True:
-            if (found := (yield from what_is_wrong(queue, offset))) and not why:
-                log.warning("job %s/%d %s", queue, offset, why := found)
+            if (problem := (yield from what_is_wrong(queue, offset))) and not reported_problem:
+                log.warning("job %s/%d %s", queue, offset, reported_problem := problem)
             if lending.lend_rank is None or not (yield from _find_unfinished([(queue, offset, 1)])):
                 return
             yield Wait(lambda: False, PATIENCE_S)
@@ -68,14 +68,14 @@ def look(queue: str, offset: int, after_s: float = 0) -> Steps[None]:
 
 def _find_unfinished(ranges: Sequence[tuple[str, int, int]]) -> Steps[tuple[str, int] | None]:
     """Return the queue and the offset of the first of these jobs that has not finished, or None."""
-    for queue, at, count in ranges:
-        end = at + count
-        while at < end:
-            body = (yield Request("job_ranges", {"queue": queue, "offset": at, "count": end - at})).body
+    for queue, offset, count in ranges:
+        end = offset + count
+        while offset < end:
+            body = (yield Request("job_ranges", {"queue": queue, "offset": offset, "count": end - offset})).body
             for first, _, status, *_ in body["ranges"]:
                 if status in UNFINISHED:
                     return queue, first
-            at = body["next"]
+            offset = body["next"]
     return None
 
 
@@ -113,24 +113,28 @@ class Patience:
         if self._next_if_busy.over:
             self._busy_pause_s *= LOOK_AGAIN
             self._next_if_busy = Deadline(self._busy_pause_s)
+
         with suppress(PenstockError):  # ignore errors here, because the caller that waits for the jobs gets them too
             for queue, spans in jobs.items():
                 if not spans:
-                    found = (yield from search_jobs(queue, True, 1, None, False, {"status": JobStatus.QUEUED})).jobs
-                    spans = [(parse_id(job.id)[1], 1) for job in found]
+                    queued_jobs = (
+                        yield from search_jobs(queue, True, 1, None, False, {"status": JobStatus.QUEUED})
+                    ).jobs
+                    spans = [(parse_id(job.id)[1], 1) for job in queued_jobs]
+
                 offset = yield from first_untaken(queue, spans)
                 if offset is None and is_idle and spans:
                     offset = sum(spans[-1]) - 1 if waits_for is None else waits_for
-                why = "" if offset is None else (yield from what_is_wrong(queue, offset))
-                if why and why != self._warnings.get(queue):
-                    log.warning("job %s/%d %s", queue, offset, why)
-                self._warnings[queue] = why
+                problem = "" if offset is None else (yield from what_is_wrong(queue, offset))
+                if problem and problem != self._warnings.get(queue):
+                    log.warning("job %s/%d %s", queue, offset, problem)
+                self._warnings[queue] = problem
 
 
 def first_untaken(queue: str, spans: Sequence[Span]) -> Steps[int | None]:
     """Return the first waiting job in `spans` whose task or needs none of the running pools accepts, or None."""
-    for at in range(0, len(spans), RANGES_MAX):
-        args = {"queue": queue, "offset": spans[at][0], "jobs": spans[at : at + RANGES_MAX]}
+    for start in range(0, len(spans), RANGES_MAX):
+        args = {"queue": queue, "offset": spans[start][0], "jobs": spans[start : start + RANGES_MAX]}
         try:
             untaken: int | None = (yield Request("job_explain", args)).body["untaken"]
         except InvalidArgument:  # a broker older than 0.4.0 refuses `jobs`
@@ -147,10 +151,10 @@ def explained(deadline: Deadline, queue: str, offset: int, steps: Steps[T]) -> S
     """
     try:
         return (yield from steps)
-    except Timeout as late:
+    except Timeout as error:
         if deadline.over and deadline.timeout_s:
             with suppress(PenstockError):
-                late.hint = (yield from within(Deadline(ANSWER_S), why_late(queue, offset))) or late.hint
+                error.hint = (yield from within(Deadline(ANSWER_S), why_late(queue, offset))) or error.hint
         raise
 
 
@@ -173,47 +177,50 @@ def what_is_wrong(queue: str, offset: int) -> Steps[str]:
     reasons = yield from explain(queue, offset)
     if lending.lend_rank is None:
         return (yield from _describe_obstacle(queue, offset, reasons))
-    start = ""
+
+    prefix = ""
     while any(reason.code == "parents" for reason in reasons):  # The rank is needed earlier in the pipeline.
         parents = (yield Request("job_info", {"queue": queue, "offset": offset})).body["parents"]
-        if (found := (yield from _find_unfinished(parents))) is None:
+        if (unfinished_parent := (yield from _find_unfinished(parents))) is None:
             break
-        queue, offset = found
-        start = f"waits for job {queue}/{offset}, which "
+        queue, offset = unfinished_parent
+        prefix = f"waits for job {queue}/{offset}, which "
         reasons = yield from explain(queue, offset)
+
     codes = {reason.code for reason in reasons}
     if codes <= FOR_A_RANK or codes == {JobStatus.LEASED}:  # A pool holds a wide job while it gathers the ranks.
         job = yield from describe_job(queue, offset)
-        awaited = lending.AwaitedJob(queue, job.task, job.needs, JobStatus.LEASED in codes)
-        if (why := lending.lend_rank(awaited)) is not None:
-            return why and f"{start}has not started: {why}"
-    why = yield from _describe_obstacle(queue, offset, reasons)
-    return why and start + why
+        awaited_job = lending.AwaitedJob(queue, job.task, job.needs, JobStatus.LEASED in codes)
+        if (problem := lending.lend_rank(awaited_job)) is not None:
+            return problem and f"{prefix}has not started: {problem}"
+
+    problem = yield from _describe_obstacle(queue, offset, reasons)
+    return problem and prefix + problem
 
 
 def _describe_obstacle(queue: str, offset: int, reasons: Sequence[Reason]) -> Steps[str]:
-    why = yield from _not_taken(queue, offset, reasons)
+    problem = yield from _not_taken(queue, offset, reasons)
     is_taken = any(reason.code in (JobStatus.LEASED, JobStatus.RUNNING, "result_held") for reason in reasons)
-    return why and f"{'is held up' if is_taken else 'does not run'}: {why}"
+    return problem and f"{'is held up' if is_taken else 'does not run'}: {problem}"
 
 
 def _not_taken(queue: str, offset: int, reasons: Sequence[Reason]) -> Steps[str]:
-    found = []
+    texts = []
     for reason in reasons:
         if reason.code == NO_CONSUMER:
             command = pool_command(queue, (yield from describe_job(queue, offset)).task)
-            found.append(
+            texts.append(
                 f"no pool runs jobs of {queue}: start one with `{command}`, "
                 "or see `penstock alloc explain` if an allocator starts its pools"
             )
         elif reason.code in NOT_TAKEN:
-            found.append(reason.text)
-    return "; ".join(found)
+            texts.append(reason.text)
+    return "; ".join(texts)
 
 
 def pool_command(queue: str, task: str | None) -> str:
     """Return the command that starts a pool for the jobs of this queue and task."""
     if (option := pool_option(task)) is None:
         return "penstock pool start --tasks MODULE"
-    usual = COMMANDS_QUEUE if task == COMMAND else FUNCTIONS_QUEUE
-    return f"penstock pool start {option}" + ("" if queue == usual else f" --queue {queue}")
+    default_queue = COMMANDS_QUEUE if task == COMMAND else FUNCTIONS_QUEUE
+    return f"penstock pool start {option}" + ("" if queue == default_queue else f" --queue {queue}")

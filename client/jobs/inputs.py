@@ -92,45 +92,62 @@ def contains(value: Any, kind: type) -> bool:
     """
     if type(value) in _PLAIN and not gc.is_tracked(value):
         return False
+
     level = [value]
     for _ in range(4):  # The arguments of most calls are so small and flat that they need no guard against cycles.
         if len(level) > 16 or not _PLAIN.issuperset(map(type, level)):
             break
         if not (level := gc.get_referents(*filter(gc.is_tracked, level))):
             return False
+
     seen = set[int]()
     while types := {*map(type, level)} - _LEAVES:
-        if any(issubclass(each, kind) for each in types):
+        if any(issubclass(item_type, kind) for item_type in types):
             return True
-        types = {each for each in types if issubclass(each, _CONTAINERS)}
+        types = {item_type for item_type in types if issubclass(item_type, _CONTAINERS)}
         # The garbage collector does not track a tuple or dictionary that holds only numbers and strings.
-        found = {id(it): it for it in filter(gc.is_tracked, level) if type(it) in types and id(it) not in seen}
-        seen.update(found)
-        level = gc.get_referents(*found.values())
+        containers = {
+            id(item): item for item in filter(gc.is_tracked, level) if type(item) in types and id(item) not in seen
+        }
+        seen.update(containers)
+        level = gc.get_referents(*containers.values())
     return False
 
 
-def replaced(value: Any, kind: type, new: Callable[[Any], Any], whole: Callable[[Any], Any] | None = None) -> Any:
+def replaced(
+    value: Any, kind: type, replace_item: Callable[[Any], Any], replace_list: Callable[[Any], Any] | None = None
+) -> Any:
     """Return `value` with `new(item)` in place of each instance of `kind`. Only containers that change are copied.
 
-    `whole` may return a replacement for a list that consists of such instances, or None.
+    `replace_list` may return a replacement for a list that consists of such instances, or None.
     """
-    done: dict[int, Any] = {}
+    replacements: dict[int, Any] = {}
 
     def walk(item: Any) -> Any:
         if isinstance(item, kind):
-            return new(item)
-        if not isinstance(item, _CONTAINERS) or id(item) in done:
-            return done.get(id(item), item)
-        done[id(item)] = item
-        is_whole = whole is not None and type(item) is list and item and all(isinstance(it, kind) for it in item)
-        if whole is not None and is_whole and (made := whole(item)) is not None:
-            done[id(item)] = made
-            return made
+            return replace_item(item)
+        if not isinstance(item, _CONTAINERS) or id(item) in replacements:
+            return replacements.get(id(item), item)
+        replacements[id(item)] = item
+
+        is_uniform_list = (
+            replace_list is not None
+            and type(item) is list
+            and item
+            and all(isinstance(element, kind) for element in item)
+        )
+        if replace_list is not None and is_uniform_list and (replacement := replace_list(item)) is not None:
+            replacements[id(item)] = replacement
+            return replacement
+
         pairs = item.items() if isinstance(item, dict) else enumerate(item)
-        if changes := {key: it for key, old in pairs if type(old) not in _LEAVES and (it := walk(old)) is not old}:
-            done[id(item)] = _changed(item, changes)
-        return done[id(item)]
+        if changes := {
+            key: new_value
+            for key, old_value in pairs
+            if type(old_value) not in _LEAVES and (new_value := walk(old_value)) is not old_value
+        }:
+            replacements[id(item)] = _changed(item, changes)
+        return replacements[id(item)]
 
     try:
         return walk(value)
@@ -139,10 +156,12 @@ def replaced(value: Any, kind: type, new: Callable[[Any], Any], whole: Callable[
 
 
 def _changed(container: Any, changes: Mapping[Any, Any]) -> Any:
-    made = [*container] if isinstance(container, tuple) else copy(container)
+    new_container = [*container] if isinstance(container, tuple) else copy(container)
     for key, item in changes.items():
-        made[key] = item
-    return getattr(container, "_make", type(container))(made) if isinstance(container, tuple) else made
+        new_container[key] = item
+    return (
+        getattr(container, "_make", type(container))(new_container) if isinstance(container, tuple) else new_container
+    )
 
 
 def repeats_in(value: Any) -> bytes:
@@ -162,73 +181,82 @@ def with_references(value: Any, is_pickled: bool = False) -> tuple[Any, Inputs]:
     handles = dict[int, Handle]()
     uses = Counter[int]()
 
-    def note(handle: Handle) -> Handle:
+    def record_use(handle: Handle) -> Handle:
         uses[id(handle)] += 1
         return handles.setdefault(id(handle), handle)
 
-    replaced(value, Handle, note)
+    replaced(value, Handle, record_use)
     sources = {key: handle._source() for key, handle in handles.items()}
     if not is_pickled and any(source.is_pickled for source in sources.values()):
         raise InvalidArgument(
             "an argument is a future with a pickled result, but this call is not pickled",
             "submit it to the future's own executor, or pass future.result()",
         )
+
     incarnations: dict[str, str] = {}
-    for it in sources.values():
-        if it.incarnation is not None and incarnations.setdefault(it.queue, it.incarnation) != it.incarnation:
-            raise deleted(it.queue, is_replaced=True)
-    singles = sorted({(it.queue, it.spans[0][0]) for it in sources.values() if not it.is_array})
-    places = {job: place - len(singles) for place, job in enumerate(singles)}
-    queues: dict[str, list[int]] = {}
-    for queue, offset in singles:
-        queues.setdefault(queue, []).append(offset)
-    parents = [(name, spans_of(some)) for name, some in queues.items()]
-    place = -len(singles)
+    for parent in sources.values():
+        if (
+            parent.incarnation is not None
+            and incarnations.setdefault(parent.queue, parent.incarnation) != parent.incarnation
+        ):
+            raise deleted(parent.queue, is_replaced=True)
+
+    single_jobs = sorted({(source.queue, source.spans[0][0]) for source in sources.values() if not source.is_array})
+    index_by_job = {job: index - len(single_jobs) for index, job in enumerate(single_jobs)}
+    offsets_by_queue: dict[str, list[int]] = {}
+    for queue, offset in single_jobs:
+        offsets_by_queue.setdefault(queue, []).append(offset)
+    parents = [(name, spans_of(offsets)) for name, offsets in offsets_by_queue.items()]
+
+    index = -len(single_jobs)
     references = {}
     for key, source in sources.items():
         count = sum(count for _, count in source.spans) if source.is_array else None
         if count is not None:
-            place = place - count
+            index = index - count
             parents = [(source.queue, [*source.spans]), *parents]
-        start = place if count is not None else places[source.queue, source.spans[0][0]]
+        start = index if count is not None else index_by_job[source.queue, source.spans[0][0]]
         references[key] = ParentValue.of(array_id(source.queue, source.spans), start, count, source.is_pickled)
-    if (ranges := sum(len(spans) for _, spans in parents)) > PARENTS_MAX:
+
+    if (range_count := sum(len(spans) for _, spans in parents)) > PARENTS_MAX:
         raise InvalidArgument(
-            f"the arguments have {ranges:,} separate ranges of jobs, and a call may have {PARENTS_MAX:,}",
+            f"the arguments have {range_count:,} separate ranges of jobs, and a call may have {PARENTS_MAX:,}",
             "submit the jobs of one stage one after the other, or combine them in groups first",
         )
 
-    def whole(items: list[Handle]) -> ParentValue | None:
+    def reference_for_list(items: list[Handle]) -> ParentValue | None:
         """Return one reference for a list of consecutive jobs, which keeps the body of a wide call small."""
-        some = [sources[id(item)] for item in items]
-        kinds = {(it.queue, it.is_array, it.is_pickled) for it in some}
-        if kinds != {(some[0].queue, False, some[0].is_pickled)} or any(uses[id(item)] > 1 for item in items):
+        item_sources = [sources[id(item)] for item in items]
+        kinds = {(source.queue, source.is_array, source.is_pickled) for source in item_sources}
+        if kinds != {(item_sources[0].queue, False, item_sources[0].is_pickled)} or any(
+            uses[id(item)] > 1 for item in items
+        ):
             return None
-        if any(one.spans[0][0] + 1 != other.spans[0][0] for one, other in pairwise(some)):
+        if any(previous.spans[0][0] + 1 != following.spans[0][0] for previous, following in pairwise(item_sources)):
             return None
-        queue = some[0].queue
-        first = some[0].spans[0][0]
-        jobs = array_id(queue, [(first, len(some))])
-        return ParentValue.of(jobs, places[queue, first], len(some), some[0].is_pickled)
+        queue = item_sources[0].queue
+        first = item_sources[0].spans[0][0]
+        jobs = array_id(queue, [(first, len(item_sources))])
+        return ParentValue.of(jobs, index_by_job[queue, first], len(item_sources), item_sources[0].is_pickled)
 
     after = [Parent(array_id(queue, spans), incarnations.get(queue)) for queue, spans in parents if spans]
     inputs = Inputs(after, [*sources.values()], [*handles.values()])
-    return replaced(value, Handle, lambda handle: references[id(handle)], whole), inputs
+    return replaced(value, Handle, lambda handle: references[id(handle)], reference_for_list), inputs
 
 
-def is_same_broker(one: BaseConnection, other: BaseConnection) -> bool:
+def is_same_broker(first: BaseConnection, second: BaseConnection) -> bool:
     """Return whether two connections may lead to the same broker. They do if they know a common address."""
-    if one is other or not (one.session.nodes and other.session.nodes):
+    if first is second or not (first.session.nodes and second.session.nodes):
         return True
-    return not {*one._endpoints, *one.session.nodes}.isdisjoint({*other._endpoints, *other.session.nodes})
+    return not {*first._endpoints, *first.session.nodes}.isdisjoint({*second._endpoints, *second.session.nodes})
 
 
 def check_broker(connection: BaseConnection, sources: Iterable[Source]) -> None:
     """Raise InvalidArgument if one of these parents belongs to another broker, where its id means another job."""
-    for other, source in {source.connection: source for source in sources}.items():
-        if other is None:
+    for parent_connection, source in {source.connection: source for source in sources}.items():
+        if parent_connection is None:
             raise InvalidArgument("an argument is a job that is still in the outbox", "use enqueue for this job, too")
-        if not is_same_broker(connection, other):
+        if not is_same_broker(connection, parent_connection):
             raise InvalidArgument(
                 f"the argument {array_id(source.queue, source.spans)} belongs to another executor or broker",
                 "submit both calls to the same one, or pass the result instead",
@@ -238,9 +266,13 @@ def check_broker(connection: BaseConnection, sources: Iterable[Source]) -> None:
 def check_parents(connection: BaseConnection, sources: Sequence[Source]) -> Steps[None]:
     """Do what `check_broker` does, and raise NotFound if a restore has lost one of these parents."""
     check_broker(connection, sources)
-    for it in sources:
-        if it.holder is not None and it.connection is connection and it.holder._terms != connection.session.terms.count:
-            yield from it.holder._check_kept()
+    for source in sources:
+        if (
+            source.holder is not None
+            and source.connection is connection
+            and source.holder._terms != connection.session.terms.count
+        ):
+            yield from source.holder._check_kept()
 
 
 def origins(queue: str, sources: Sequence[Source]) -> Steps[bytes]:
@@ -249,11 +281,13 @@ def origins(queue: str, sources: Sequence[Source]) -> Steps[bytes]:
     Parents in `queue` itself need nothing, because the results of their children are deleted with them. Raises
     NotFound if a parent's queue is gone, because the lookup would find the child of another job.
     """
-    firsts = {it.queue: it for it in sources if it.queue != queue and it.spans}
-    found = []
-    for incarnation in {it.incarnation for it in sources if it.queue == queue and it.is_shared} - {None}:
+    source_by_queue = {source.queue: source for source in sources if source.queue != queue and source.spans}
+    submitted_times = []
+    for incarnation in {source.incarnation for source in sources if source.queue == queue and source.is_shared} - {
+        None
+    }:
         yield from QueueRef(queue, incarnation).ask()
-    for name, it in firsts.items():
-        args = {"queue": name, "offset": it.spans[0][0], **QueueRef(name, it.incarnation).args}
-        found.append((yield Request("job_info", args)).body["submitted_ms"])
-    return repr(found).encode() if found else b""
+    for name, source in source_by_queue.items():
+        args = {"queue": name, "offset": source.spans[0][0], **QueueRef(name, source.incarnation).args}
+        submitted_times.append((yield Request("job_info", args)).body["submitted_ms"])
+    return repr(submitted_times).encode() if submitted_times else b""

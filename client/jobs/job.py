@@ -133,8 +133,8 @@ class BaseJob(Handle):
 
         once = check_key(once)
         try:
-            moved = yield from retry_part("job_retry", self._job_args, fresh, once)
-            ((offset, _),) = yield from conclude(self.queue, moved)
+            retry_reply = yield from retry_part("job_retry", self._job_args, fresh, once)
+            ((offset, _),) = yield from conclude(self.queue, retry_reply)
         except (InvalidArgument, NotFound):
             (info,) = (yield Request("job_status", {"queue": self.queue, "offsets": [self.offset]})).body["jobs"]
             if not is_stalled(info["status"], info.get("reason")) or (info.get("retried_as") and once is None):
@@ -144,10 +144,11 @@ class BaseJob(Handle):
             else:
                 repair = yield from plan_repair(self.queue, [self.offset])
                 ((offset, _),) = yield from repair.run({"fresh": bool(fresh)})
-        retried = type(self)(self._connection, self._ref, offset, self.cursor)
-        retried._unpack = self._unpack
-        retried._index = 0
-        return retried
+
+        new_job = type(self)(self._connection, self._ref, offset, self.cursor)
+        new_job._unpack = self._unpack
+        new_job._index = 0
+        return new_job
 
     def _saved(self, name: str) -> Steps[Any]:
         from ..values.saved_types import SavedTypes  # imported here because few programs need it
@@ -165,23 +166,26 @@ class BaseJob(Handle):
         deadline = Deadline(timeout)
         if self._outcome is not None:
             return (yield from self._ended(deadline))
+
         connection = self._connection
-        ahead = read_ahead_of(self._connection)
-        began_s = monotonic()
+        read_ahead = read_ahead_of(self._connection)
+        started_s = monotonic()
         if self._terms != connection.session.terms.count and connection.stands:
             yield from self._check_kept()
-        if (outcome := ahead.take(connection, self._ref, self.offset)) is not None:
+        if (outcome := read_ahead.take(connection, self._ref, self.offset)) is not None:
             self.ended(outcome)
             return (yield from self._ended(deadline))
+
         steps = within(deadline, self._ended(deadline))
         if deadline.timeout_s != 0:
             steps = with_idle_warning(
                 connection, self.queue, self.offset, explained(deadline, self.queue, self.offset, steps)
             )
+
         outcome = yield from steps
-        if ahead.note(connection, outcome, monotonic() - began_s):
+        if read_ahead.note(connection, outcome, monotonic() - started_s):
             with suppress(Timeout, NoQuorum, Closed):  # The caller has its result, and the next call gets the error.
-                yield from within(Deadline(0), ahead.fetch(connection, self._ref, self.offset + 1))
+                yield from within(Deadline(0), read_ahead.fetch(connection, self._ref, self.offset + 1))
         return outcome
 
     def _ended(self, deadline: Deadline) -> Steps[JobOutcome]:
@@ -195,8 +199,9 @@ class BaseJob(Handle):
                 yield from complete([outcome])
                 self.ended(outcome)
             elif deadline.over:
-                late = f"within {deadline.timeout_s:g} s" if deadline.timeout_s else "yet"
-                raise make_overdue(f"job {self.id} is {status} and did not end {late}", "wait longer")
+                when_text = f"within {deadline.timeout_s:g} s" if deadline.timeout_s else "yet"
+                raise make_overdue(f"job {self.id} is {status} and did not end {when_text}", "wait longer")
+
         if self._outcome.status == JobStatus.UNKNOWN:
             raise NotFound(f"job {self.id} does not exist")
         return self._outcome

@@ -72,13 +72,13 @@ class JobTable:
     @property
     def warnings(self) -> list[str]:
         """Warnings about the results and arguments that the rows so far lack."""
-        found = [missing_results(self._connection, self._queue, self._missing, self._total)]
+        messages = [missing_results(self._connection, self._queue, self._missing, self._total)]
         if self._incomplete:
-            found.append(
+            messages.append(
                 f"{self._incomplete:,} of the rows lack some arguments. If they were too large to keep, raise the "
                 f"limit for future jobs: penstock queue configure {self._queue} --max-kept-arguments 1MiB"
             )
-        return [*filter(None, (*found, self._cells.warning))]
+        return [*filter(None, (*messages, self._cells.warning))]
 
     @property
     def notes(self) -> list[str]:
@@ -88,17 +88,24 @@ class JobTable:
     def more(self) -> Steps[list[dict[str, Any]]]:
         """Return the next page of rows as dictionaries. Raises NotFound if a job never existed."""
         if self._reading is None:
-            kept = [(first, count) for first, count, _, is_kept in (yield from ranges_of(self._queue, self._spans))
-                    if is_kept]  # fmt: skip
-            self._ended = {offset for first, count in kept for offset in range(first, first + count)}
-            offsets = (offset for first, count in kept for offset in range(first, first + count))
-            self._reading = InOrder(ArrayReading(self._queue, kept, Deadline(None)), offsets, self._is_repeated)
+            stored_spans = [
+                (first, count)
+                for first, count, _, is_kept in (yield from ranges_of(self._queue, self._spans))
+                if is_kept
+            ]
+            self._ended = {offset for first, count in stored_spans for offset in range(first, first + count)}
+            offsets = (offset for first, count in stored_spans for offset in range(first, first + count))
+            self._reading = InOrder(ArrayReading(self._queue, stored_spans, Deadline(None)), offsets, self._is_repeated)
+
         first, count = next(self._parts)
         self._left -= count
-        known = yield from rows_between(self._queue, first, first + count, True)
+        job_by_offset = yield from rows_between(self._queue, first, first + count, True)
         if decoders := self._decoders:
-            yield from decoders.learn([*known], known)
-        self._incomplete += sum(not job.has_all_arguments and not _is_described_pickle(job) for job in known.values())
+            yield from decoders.learn([*job_by_offset], job_by_offset)
+        self._incomplete += sum(
+            not job.has_all_arguments and not _is_described_pickle(job) for job in job_by_offset.values()
+        )
+
         rows = []
         for offset in range(first, first + count):
             outcome = None
@@ -107,13 +114,15 @@ class JobTable:
                     self._outcomes += yield from self._reading.more()
                 outcome = self._outcomes.popleft()
                 outcome._unpack = partial(decoders.result, offset) if decoders else None
-            rows.append(_row(f"{self._queue}/{offset}", known.get(offset), outcome))
-            if job := known.get(offset):
+
+            rows.append(_row(f"{self._queue}/{offset}", job_by_offset.get(offset), outcome))
+            if job := job_by_offset.get(offset):
                 rows[-1][APPENDED] = _columns_of_call(job, self._cells.read(job, rows[-1]["result"]))
                 self._gaps.add(job, "job.call" in rows[-1][APPENDED])
-            if decoders and offset in known:
-                rows[-1]["arguments"] = decoders.arguments(offset, known[offset].arguments)
-            if outcome is None or not outcome._has_result or offset not in known:
+            if decoders and offset in job_by_offset:
+                rows[-1]["arguments"] = decoders.arguments(offset, job_by_offset[offset].arguments)
+
+            if outcome is None or not outcome._has_result or offset not in job_by_offset:
                 status = rows[-1]["status"]
                 if status == JobStatus.DONE:
                     status = "not read"
@@ -142,16 +151,16 @@ def _is_described_pickle(job: JobRow) -> bool:
     return job.call is not None and not job.call.endswith("(...)") and str(job.task).startswith((CALL, PICKLED))
 
 
-def _columns_of_call(job: JobRow, of_result: dict[str, Any]) -> dict[str, Any]:
+def _columns_of_call(job: JobRow, result_columns: dict[str, Any]) -> dict[str, Any]:
     if not job.call:
-        return of_result
+        return result_columns
     function = job.call.partition("(")[0]
     parameters = job.parameters or {}
     columns: dict[str, Any] = {"job.function": function}
     for name, value in parameters.items():
         column = f"call.{name}" if name in _TAKEN or name.startswith(("job.", "result.")) else name
         columns[LateName(column) if name in getattr(parameters, "further", ()) else column] = value
-    columns |= of_result
+    columns |= result_columns
     if job.call != format_call(function, parameters):  # A parameter such as a list has no column of its own.
         columns["job.call"] = job.call
     return columns
@@ -159,7 +168,8 @@ def _columns_of_call(job: JobRow, of_result: dict[str, Any]) -> dict[str, Any]:
 
 def _columns_of_run(run: JobRun) -> dict[str, Any]:
     started, ended = (
-        at and datetime_of(round(1000 * at)).isoformat(timespec="milliseconds") for at in (run.started_at, run.ended_at)
+        time_s and datetime_of(round(1000 * time_s)).isoformat(timespec="milliseconds")
+        for time_s in (run.started_at, run.ended_at)
     )
     return {
         "job.pool": run.pool, "job.rank": run.ranks[0] if run.ranks else None, "job.started": started,
@@ -173,17 +183,21 @@ def columns_of(row: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
     yield from ((name, row.get(name)) for name in FIRST_COLUMNS)
     if row.get("retried_as"):
         yield "retried_as", row["retried_as"]
+
     arguments = row.get("arguments")
     for name in ("labels", "arguments", "result"):
         value = row.get(name)
         if not isinstance(value, Mapping):
             yield from () if value is None else ((name, value),)
             continue
-        for column, each in with_string_keys(value, lambda it: str(it.value if isinstance(it, Enum) else it)).items():
+        for column, cell in with_string_keys(
+            value, lambda key: str(key.value if isinstance(key, Enum) else key)
+        ).items():
             is_taken = column in (*FIRST_COLUMNS, "retried_as", "result") or column.startswith(("result.", "job."))
             if name == "labels":
                 is_taken |= column in arguments if isinstance(arguments, Mapping) else column == "arguments"
-            yield (f"{name}.{column}" if name == "result" or is_taken else column), each
+            yield (f"{name}.{column}" if name == "result" or is_taken else column), cell
+
     # The remaining columns have names that are not valid argument names, so they cannot clash with another column.
     if row.get("code"):
         yield "job.code", row["code"]

@@ -32,9 +32,9 @@ def keep_together(connection: BaseConnection, queue: str, spans: Iterable[Span])
     if connection.session.revision < PROTOCOLS[RESULTS_PROTOCOL].revision or sum(count for _, count in jobs) < 2:
         return
     try:
-        for at in range(0, len(jobs), ARRAY_RANGES_MAX):
-            answer = yield Request("job_keep", {**args, "jobs": jobs[at : at + ARRAY_RANGES_MAX]})
-            args["array"] = answer.body["array"]
+        for start in range(0, len(jobs), ARRAY_RANGES_MAX):
+            reply = yield Request("job_keep", {**args, "jobs": jobs[start : start + ARRAY_RANGES_MAX]})
+            args["array"] = reply.body["array"]
     except PenstockError as error:
         log.warning("the jobs were submitted to %s, but results may expire before the last job ends: %s", queue, error)
 
@@ -43,16 +43,20 @@ def stop_after(queue: str, spans: Iterable[Span], max_dead: int) -> Steps[None]:
     """Ask the broker to cancel the rest of these stored jobs once `max_dead` of them are dead."""
     jobs = distinct(spans)
     args = dict[str, object](queue=queue, max_dead=max_dead)
-    for at in range(0, len(jobs), ARRAY_RANGES_MAX):
-        args["array"] = (yield Request("job_keep", {**args, "jobs": jobs[at : at + ARRAY_RANGES_MAX]})).body["array"]
+    for start in range(0, len(jobs), ARRAY_RANGES_MAX):
+        args["array"] = (yield Request("job_keep", {**args, "jobs": jobs[start : start + ARRAY_RANGES_MAX]})).body[
+            "array"
+        ]
 
 
 def missing_results(connection: BaseConnection, queue: str, missing: Mapping[str, int], total: int) -> str:
     """Return a warning about the jobs without a result, given their number by status, or "" if there are none."""
-    if not (lacking := sum(missing.values())):
+    if not (missing_count := sum(missing.values())):
         return ""
-    statuses = ", ".join(f"{count:,} {'acked' if it == JobStatus.DONE else it}" for it, count in missing.items())
-    text = f"{lacking:,} of {total:,} jobs {'has' if lacking == 1 else 'have'} no result: {statuses}"
+    statuses = ", ".join(
+        f"{count:,} {'acked' if status == JobStatus.DONE else status}" for status, count in missing.items()
+    )
+    text = f"{missing_count:,} of {total:,} jobs {'has' if missing_count == 1 else 'have'} no result: {statuses}"
     if study := _find_study(connection, queue):
         return f"{text}. For one row for each call of the latest run: penstock study results {shlex.quote(study)}"
     return f"{text}. To keep future results longer: {keep_longer(queue)}" if JobStatus.EXPIRED in missing else text
@@ -73,6 +77,6 @@ def _find_study(connection: BaseConnection, queue: str) -> str | None:
     return directory if is_study and queue in (FUNCTIONS_QUEUE, COMMANDS_QUEUE) else None
 
 
-def keep_longer(queue: str, kept_ms: int = 0) -> str:
-    """Return a command that makes a queue keep its results for longer than `kept_ms`."""
-    return f"penstock queue configure {queue} --result-ttl {max(30, 2 * kept_ms // 86_400_000)}d"
+def keep_longer(queue: str, ttl_ms: int = 0) -> str:
+    """Return a command that makes a queue keep its results for longer than `ttl_ms`."""
+    return f"penstock queue configure {queue} --result-ttl {max(30, 2 * ttl_ms // 86_400_000)}d"

@@ -64,11 +64,12 @@ def find(queue: str, body: Mapping[str, Any]) -> Steps[list[tuple[set[int], tupl
     """Return the jobs of a reply that need the warning, each set with its task's module and the changed modules."""
     if queue not in _watched:
         return []
+
     marks = []
-    compare, compared = _watched[queue]
+    compare, comparisons = _watched[queue]
     for task, version, ranges in body.get("codes", ()):
-        found = compared.get((task, version))
-        if found is None or not found.is_current():
+        comparison = comparisons.get((task, version))
+        if comparison is None or not comparison.is_current():
             from ..connection.operations import pool_code  # Workers import this module, but not the client.
 
             try:
@@ -76,17 +77,17 @@ def find(queue: str, body: Mapping[str, Any]) -> Steps[list[tuple[set[int], tupl
             except PenstockError as error:  # The caller must still get its results. The next reply tries again.
                 log.debug("the code %s of %s cannot be compared: %s", version, queue, error)
                 break
-            found = compared[task, version] = compare(task or code["default"], code["modules"])
-        if found.changed and not found.changed.items() <= _warned.keys():
+            comparison = comparisons[task, version] = compare(task or code["default"], code["modules"])
+        if comparison.changed and not comparison.changed.items() <= _warned.keys():
             offsets = {offset for first, end in ranges for offset in range(first, end)} - _reused.get(queue, set())
-            marks.append((offsets, (found.module, found.changed)))
+            marks.append((offsets, (comparison.module, comparison.changed)))
     return marks
 
 
 def warn(job: str, module: str, changed: Mapping[str, str]) -> None:
     """Log the warning, unless this process has already warned about all these versions of its modules."""
-    this = object()  # `setdefault` is atomic, so only one thread warns.
-    if this in [_warned.setdefault(each, this) for each in changed.items()]:
+    claim = object()  # `setdefault` is atomic, so only one thread warns.
+    if claim in [_warned.setdefault(module_version, claim) for module_version in changed.items()]:
         log.warning(
             "job %s was computed by other code than this program has: its pool had a different version of %s%s. "
             "If the pool is out of date, restart it and submit the jobs again",

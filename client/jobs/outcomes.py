@@ -100,8 +100,8 @@ class JobOutcome:
             case JobStatus.CANCELLED if self._first is not None:
                 return self._after(*self._first)
             case JobStatus.CANCELLED:
-                why = "" if self.reason == CANCELLED else self.reason or ""
-                return JobCancelled(f"job {self.id} was cancelled", why)
+                hint = "" if self.reason == CANCELLED else self.reason or ""
+                return JobCancelled(f"job {self.id} was cancelled", hint)
             case JobStatus.EXPIRED if self.reason:
                 return JobCancelled(f"job {self.id} expired", self.reason)
             case _:
@@ -110,15 +110,17 @@ class JobOutcome:
     def _after(self, first: FirstError, takes_results: bool) -> JobFailed | JobCancelled:
         """Return the error of a job that was cancelled because of the `first` error in its pipeline."""
         if not first.status:
-            more = "" if first.id == failed_parent(self.status, self.reason) else f"; it began in {first.name}"
-            return JobCancelled(f"job {self.id} was cancelled", f"{self.reason}{more}")
+            origin = "" if first.id == failed_parent(self.status, self.reason) else f"; it began in {first.name}"
+            return JobCancelled(f"job {self.id} was cancelled", f"{self.reason}{origin}")
+
         cause = JobOutcome(*parse_id(first.id), first.status, first.data, first.reason).error
         assert cause is not None
         if takes_results and isinstance(cause, JobFailed):
             cause.hint = f"job {self.id} needs the result of {first.name}"
             return cause
-        why = first.reason if first.reason.startswith(PARENT_FAILED) else cause.message
-        error = JobCancelled(f"job {self.id} was cancelled", f"{self.reason}; it began in {first.name}: {why}")
+
+        reason = first.reason if first.reason.startswith(PARENT_FAILED) else cause.message
+        error = JobCancelled(f"job {self.id} was cancelled", f"{self.reason}; it began in {first.name}: {reason}")
         error.__cause__ = cause
         return error
 
@@ -133,22 +135,24 @@ class JobOutcome:
         return f"<JobOutcome {self.id} {self.status}>"
 
 
-def explain_cancelled(outcomes: Iterable[JobOutcome], known: dict[str, FirstError] | None = None) -> Steps[None]:
+def explain_cancelled(outcomes: Iterable[JobOutcome], shared_cache: dict[str, FirstError] | None = None) -> Steps[None]:
     """Find the first error for the jobs that a parent's failure has cancelled.
 
-    Without `known`, which is a cache, this is done for the first EXPLAINED_MAX parents.
+    Without `shared_cache`, which is a cache, this is done for the first EXPLAINED_MAX parents.
     """
-    found: dict[tuple[str, str], tuple[FirstError, bool]] = {}
-    cache = {} if known is None else known
+    first_errors: dict[tuple[str, str], tuple[FirstError, bool]] = {}
+    cache = {} if shared_cache is None else shared_cache
     for outcome in outcomes:
         if outcome.status == _CANCELLED and (parent := failed_parent(outcome.status, outcome.reason)) is not None:
-            if (key := (outcome.queue, parent)) not in found and (known is not None or len(found) < EXPLAINED_MAX):
-                info = None if known is not None and parent in known else (yield from info_of(outcome.id))
+            if (key := (outcome.queue, parent)) not in first_errors and (
+                shared_cache is not None or len(first_errors) < EXPLAINED_MAX
+            ):
+                info = None if shared_cache is not None and parent in shared_cache else (yield from info_of(outcome.id))
                 first = yield from first_error(info, parent, cache)
-                found[key] = first, known is None and FROM_PARENTS in (info or {}).get("headers", ())
-            outcome._first = found.get(key)
-            if known is not None:
-                known[outcome.id] = found[key][0]
+                first_errors[key] = first, shared_cache is None and FROM_PARENTS in (info or {}).get("headers", ())
+            outcome._first = first_errors.get(key)
+            if shared_cache is not None:
+                shared_cache[outcome.id] = first_errors[key][0]
 
 
 def complete(outcomes: Collection[JobOutcome]) -> Steps[None]:

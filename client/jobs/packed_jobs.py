@@ -90,9 +90,9 @@ class PackedJobs:
                 self._file = TemporaryFile(buffering=0)  # noqa: SIM115
                 weakref.finalize(self, self._file.close).atexit = False
             start = self._file.seek(0, 2)
-            rest = memoryview(data)
-            while rest:
-                rest = rest[self._file.write(rest) :]
+            unwritten = memoryview(data)
+            while unwritten:
+                unwritten = unwritten[self._file.write(unwritten) :]
         except OSError as error:
             log.warning("jobs stay in memory until they are sent, because a temporary file has failed: %s", error)
             self._has_failed = True
@@ -158,15 +158,15 @@ def pack_rows(spec: JobSpec, rows: Iterable[Any], task: Any = None) -> tuple[Job
             if task is not None:
                 if not isinstance(row, Mapping):
                     raise InvalidArgument(f"the arguments of {spec} are {shown(row)}", "give a dictionary")
-                row, own = task._prepare((), row, False, has_inputs)
-                headers.add(own)
+                row, call_headers = task._prepare((), row, False, has_inputs)
+                headers.add(call_headers)
             return values.pack(row)
         except InvalidArgument as error:
             if task is None:
                 raise
             raise InvalidArgument(f"job {len(packed)}: {error.message}", error.hint) from error
 
-    def bodies() -> Iterator[bytes]:
+    def pack_bodies() -> Iterator[bytes]:
         pack = values.small_packer()
         uses_mpi = spec.uses_mpi
         check = None
@@ -196,7 +196,8 @@ def pack_rows(spec: JobSpec, rows: Iterable[Any], task: Any = None) -> tuple[Job
             packed.extend(map(values.small_packer(), rows))
         spec.warn_of_zones(zone_count)
         rows = rows[len(packed) :]
-    packed.extend(bodies())
+
+    packed.extend(pack_bodies())
     spec = spec.with_call_headers(headers)
     return spec.with_inputs([*map(inputs.get, range(len(packed)))]) if inputs else spec, packed
 

@@ -27,16 +27,18 @@ class ParameterGaps:
     def notes(self) -> list[str]:
         """A note for each kind of gap that the rows have so far."""
         notes = []
-        rows = 0
-        holes = set[str]()
+        row_count = 0
+        missing_names = set[str]()
         for counts in self._rows.values():
-            every = set[str]().union(*counts)
-            rows += sum(count for names, count in counts.items() if names != every)
-            holes |= every - every.intersection(*counts)
-        if rows:
+            all_names = set[str]().union(*counts)
+            row_count += sum(count for names, count in counts.items() if names != all_names)
+            missing_names |= all_names - all_names.intersection(*counts)
+
+        if row_count:
             notes.append(
-                f"there is no cell for {name_columns(holes)} in {rows:,} of the rows, although other calls of the same "
-                "function have one. Default values get no cell, so pass such a parameter in every call"
+                f"there is no cell for {name_columns(missing_names)} in {row_count:,} of the rows, although other "
+                "calls of the same function have one. Default values get no cell, so pass such a parameter in every "
+                "call"
             )
         if self._described:
             notes.append(

@@ -47,10 +47,11 @@ class ReadAhead:
         key, until_s, outcomes = self._fetched
         if not outcomes:
             return None
-        is_other = key[:2] != (ref.name, _changes(connection)) or ref.incarnation not in (None, key[2])
-        if is_other or monotonic() > until_s or connection.dead is not None:
+        is_stale = key[:2] != (ref.name, _changes(connection)) or ref.incarnation not in (None, key[2])
+        if is_stale or monotonic() > until_s or connection.dead is not None:
             self._fetched = NO_KEY, 0.0, {}
             return None
+
         self._next = (ref.name, offset + 1)
         ref.incarnation = key[2] if offset in outcomes else ref.incarnation
         return outcomes.pop(offset, None)
@@ -69,20 +70,22 @@ class ReadAhead:
         queue = ref.name
         key = (queue, _changes(connection), ref.incarnation)
         until_s = monotonic() + FRESH_S
-        found = {}
+        outcomes = {}
         args = {"queue": queue, "after": 0, "limit": self._count, "bytes": BYTES_MAX, "jobs": [(first, self._count)]}
+
         # The user may lack the right, or an older broker the filter. Each job is then read on its own.
         with suppress(InvalidArgument, NotFound, PermissionDenied, ProtocolError):
-            answer = yield Request("outcomes", args | {"wait_ms": 0})
-            bodies = iter(wire.unpack_payload(answer.data)[0] if answer.data else ())
-            for start, count, status, reason in answer.body["outcomes"]:
+            reply = yield Request("outcomes", args | {"wait_ms": 0})
+            bodies = iter(wire.unpack_payload(reply.data)[0] if reply.data else ())
+            for start, count, status, reason in reply.body["outcomes"]:
                 for offset, body in zip(range(start, start + count), bodies, strict=False):
                     if status == JobStatus.DONE and body and not reason and not is_stub(body):
-                        found[offset] = JobOutcome(queue, offset, status, body, None)
-            yield from other_code.mark(queue, answer.body, [*found.values()])
-        self._fetched = key, until_s, found
-        self._count = min(JOBS_MAX, max(JOBS_MIN, 2 * len(found)))
-        if not found:
+                        outcomes[offset] = JobOutcome(queue, offset, status, body, None)
+            yield from other_code.mark(queue, reply.body, [*outcomes.values()])
+
+        self._fetched = key, until_s, outcomes
+        self._count = min(JOBS_MAX, max(JOBS_MIN, 2 * len(outcomes)))
+        if not outcomes:
             self._streak = -JOBS_MIN
 
 

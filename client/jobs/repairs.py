@@ -48,10 +48,10 @@ def plan_repair(queue: str, offsets: Sequence[int], chosen: Iterable[int] = ()) 
 
 
 def _by_queue(jobs: Iterable[Any]) -> dict[str, list[int]]:
-    found: dict[str, list[int]] = {}
+    offsets_by_queue: dict[str, list[int]] = {}
     for queue, offset in sorted(jobs):
-        found.setdefault(queue, []).append(offset)
-    return found
+        offsets_by_queue.setdefault(queue, []).append(offset)
+    return offsets_by_queue
 
 
 class Repair:
@@ -69,42 +69,48 @@ class Repair:
 
     def run(self, args: Mapping[str, Any]) -> Steps[list[Span]]:
         """Retry the jobs, parents first, and return the new last jobs. Only those get the `args` of `job_rerun`."""
-        for id, *_ in islice(self._missing.values(), 1):
-            log.warning("the retry does not wait for job %s, which is no longer stored and may not have run", id)
+        for job_id, *_ in islice(self._missing.values(), 1):
+            log.warning("the retry does not wait for job %s, which is no longer stored and may not have run", job_id)
+
         order = TopologicalSorter(self.needs)
-        new = dict[int, int]()
+        new_offsets = dict[int, int]()
         order.prepare()
         while ready := order.get_ready():
-            for name, some in _by_queue(it for it in ready if it in self.dead).items():
-                yield from retry_jobs(name, spans_of(some), args["fresh"], tells=False)
-            jobs = [it for it in ready if len(it) == 2 and it in self.needs and it not in self.dead]
-            for name, some in _by_queue(it for it in jobs if it not in self.last).items():
-                yield from rerun(name, some, {"fresh": args["fresh"]})
-            own = sorted(it[1] for it in jobs if it in self.last)
-            spans = yield from rerun(self._queue, own, args)
-            new |= zip(own, (at for first, count in spans for at in range(first, first + count)), strict=True)
+            for queue, offsets in _by_queue(job for job in ready if job in self.dead).items():
+                yield from retry_jobs(queue, spans_of(offsets), args["fresh"], tells=False)
+            jobs = [job for job in ready if len(job) == 2 and job in self.needs and job not in self.dead]
+            for queue, offsets in _by_queue(job for job in jobs if job not in self.last).items():
+                yield from rerun(queue, offsets, {"fresh": args["fresh"]})
+
+            final_offsets = sorted(job[1] for job in jobs if job in self.last)
+            spans = yield from rerun(self._queue, final_offsets, args)
+            new_offsets |= zip(
+                final_offsets,
+                (new_offset for first, count in spans for new_offset in range(first, first + count)),
+                strict=True,
+            )
             order.done(*ready)
-        return spans_of([new[offset] for _, offset in self.last])
+        return spans_of([new_offsets[offset] for _, offset in self.last])
 
     def add(self, jobs: Iterable[Job]) -> Steps[None]:
         """Add these jobs, and all failed jobs that they need."""
         waiting = {*jobs}
-        while some := [*islice(waiting, AT_ONCE)]:
-            requests = [Request("job_info", {"queue": queue, "offset": offset}) for queue, offset in some]
+        while chunk := [*islice(waiting, AT_ONCE)]:
+            requests = [Request("job_info", {"queue": queue, "offset": offset}) for queue, offset in chunk]
             yield AllOf(requests)
-            for job, request in zip(some, requests, strict=True):
+            for job, request in zip(chunk, requests, strict=True):
                 self._check(job, info := request.body)
                 if info["status"] == JobStatus.DEAD:
                     self.dead.add(job)
                     if info["properties"].get("on_failure") == "release":
                         yield from self._put_after_parents(job, info["parents"])
                         if info["headers"].get(FROM_PARENTS):  # All parents are arguments, so the job needs them.
-                            failed = (it for key in self.needs[job] for it in self.needs[key])
-                            waiting.update(it for it in failed if it not in self.needs)
+                            failed = (parent for key in self.needs[job] for parent in self.needs[key])
+                            waiting.update(parent for parent in failed if parent not in self.needs)
                         continue
                 # The parents of a dead job have succeeded, but their retries may have failed.
-                own = info.get("latest_parents", () if job in self.dead else info["parents"])
-                self.needs[job] = [(*parents,) for parents in own]
+                parent_ranges = info.get("latest_parents", () if job in self.dead else info["parents"])
+                self.needs[job] = [(*parents,) for parents in parent_ranges]
                 for parents in self.needs[job]:
                     ref = QueueRef.of_parent(parents[0], info.get(INCARNATIONS))
                     if (ref.name, ref.incarnation) not in self._queues:
@@ -114,9 +120,10 @@ class Repair:
                     if parents not in self.needs:
                         self.needs[parents], missing = yield from _failed(parents, self.chosen)
                         self._missing |= {parents: missing} if missing else {}
-                        waiting.update(it for it in self.needs[parents] if it not in self.needs)
+                        waiting.update(parent for parent in self.needs[parents] if parent not in self.needs)
                     _check_missing(info, self._missing.get(parents, ()))
-            waiting.difference_update(some)
+
+            waiting.difference_update(chunk)
 
     def _put_after_parents(self, job: Job, parents: Iterable[Range]) -> Steps[None]:
         """Let the failed parents of a job that runs without them come first, if they are retried."""
@@ -128,33 +135,37 @@ class Repair:
                     self.needs[key], _ = yield from _failed(key[:3], self.chosen)
 
     def _check(self, job: Job, info: Mapping[str, Any]) -> None:
-        id = f"{job[0]}/{job[1]}"
+        job_id = f"{job[0]}/{job[1]}"
         if not self._may_retry(job[0], info["user"]):
             identity = Identity.from_body(self._caller)
             right = PUSH if info["user"] == identity.user else MANAGE
             hint = identity._explain_denial(right, job[0], "ask its owner")
-            raise PermissionDenied(f"job {id} has to run again, and you may not retry it", f"{_UNCHANGED}; {hint}")
+            raise PermissionDenied(f"job {job_id} has to run again, and you may not retry it", f"{_UNCHANGED}; {hint}")
         if info["size"] is None:
             raise InvalidArgument(
-                f"job {id} has to run again, but its arguments are no longer kept",
+                f"job {job_id} has to run again, but its arguments are no longer kept",
                 f"{_UNCHANGED}; submit the jobs again",
             )
 
     def _may_retry(self, queue: str, user: str | None) -> bool:
         caller = self._caller
-        enough = {MANAGE, PUSH} if user == caller["user"] else {MANAGE}
-        limits = [] if caller["user"] is None else [it for it in (caller["grants"], caller["scope"]) if it is not None]
-        return all(enough & rights_on(queue, map(Grant.parse, grants)) for grants in limits)
+        sufficient_rights = {MANAGE, PUSH} if user == caller["user"] else {MANAGE}
+        grant_lists = (
+            []
+            if caller["user"] is None
+            else [grant_list for grant_list in (caller["grants"], caller["scope"]) if grant_list is not None]
+        )
+        return all(sufficient_rights & rights_on(queue, map(Grant.parse, grants)) for grants in grant_lists)
 
 
 def _check_missing(info: Mapping[str, Any], missing: Sequence[str]) -> None:
     """Raise InvalidArgument if a job needs the results of missing parents, or was cancelled because of one of them."""
     # Only a purge cancels a job without naming the parent.
     needs_all = FROM_PARENTS in info["headers"] or info["reason"] == PARENT_FAILED
-    for id in missing:
-        if needs_all or parse_cause(info["reason"]) == id:
+    for job_id in missing:
+        if needs_all or parse_cause(info["reason"]) == job_id:
             hint = f"{_UNCHANGED}; submit them again"
-            raise InvalidArgument(f"the jobs need job {id}, which has expired or was purged", hint)
+            raise InvalidArgument(f"the jobs need job {job_id}, which has expired or was purged", hint)
 
 
 def _failed(parents: Range, chosen: Container[Job]) -> Steps[tuple[list[Job], list[str]]]:
@@ -162,35 +173,44 @@ def _failed(parents: Range, chosen: Container[Job]) -> Steps[tuple[list[Job], li
 
     Also return the ids of the jobs that are no longer stored.
     """
-    (queue, at, count), offsets, found, missing = parents, list[int](), list[Job](), list[str]()
+    (queue, position, count), offsets, failed_jobs, missing = parents, list[int](), list[Job](), list[str]()
     try:
-        while at < parents[1] + count:
-            body = (yield Request("job_ranges", {"queue": queue, "offset": at, "count": parents[1] + count - at})).body
-            others = [it for it in body["ranges"] if it[2] != JobStatus.DONE and it[2] not in UNFINISHED]
-            offsets += [offset for first, some, *_ in others for offset in range(first, first + some)]
-            at = body["next"]
+        while position < parents[1] + count:
+            body = (
+                yield Request(
+                    "job_ranges", {"queue": queue, "offset": position, "count": parents[1] + count - position}
+                )
+            ).body
+            ended_badly = [
+                job_range
+                for job_range in body["ranges"]
+                if job_range[2] != JobStatus.DONE and job_range[2] not in UNFINISHED
+            ]
+            offsets += [offset for first, length, *_ in ended_badly for offset in range(first, first + length)]
+            position = body["next"]
     except PermissionDenied as error:
-        id = array_id(queue, [parents[1:]])
+        job_id = array_id(queue, [parents[1:]])
         hint = f"{_UNCHANGED}; ask its owner, or get the right: {error.hint}"
-        raise PermissionDenied(f"the jobs need {id}, which you may not read", hint) from None
-    while some := offsets[-AT_ONCE:]:
+        raise PermissionDenied(f"the jobs need {job_id}, which you may not read", hint) from None
+
+    while chunk := offsets[-AT_ONCE:]:
         del offsets[-AT_ONCE:]
-        for info in (yield Request("job_status", {"queue": queue, "offsets": some})).body["jobs"]:
+        for info in (yield Request("job_status", {"queue": queue, "offsets": chunk})).body["jobs"]:
             status = info["status"]
             reason = info.get("reason")
-            id = f"{queue}/{info['offset']}"
+            job_id = f"{queue}/{info['offset']}"
             if info.get("retried_as") and (retry := parse_id(info["retried_as"]))[0] == queue:
                 offsets.append(retry[1])
             elif (queue, info["offset"]) in chosen:
                 continue
             elif status == JobStatus.DEAD or is_stalled(status, reason):
-                found.append((queue, info["offset"]))
+                failed_jobs.append((queue, info["offset"]))
             elif status == JobStatus.CANCELLED:
-                hint = f"{_UNCHANGED}; first run `penstock job retry {id} --status cancelled`"
-                raise InvalidArgument(f"the jobs need job {id}, which was cancelled by hand", hint)
+                hint = f"{_UNCHANGED}; first run `penstock job retry {job_id} --status cancelled`"
+                raise InvalidArgument(f"the jobs need job {job_id}, which was cancelled by hand", hint)
             elif status != JobStatus.DONE and status not in UNFINISHED:
                 if reason:
                     hint = f"{_UNCHANGED}; submit them again"
-                    raise InvalidArgument(f"the jobs need job {id}, which has expired", hint)
-                missing.append(id)
-    return found, missing
+                    raise InvalidArgument(f"the jobs need job {job_id}, which has expired", hint)
+                missing.append(job_id)
+    return failed_jobs, missing

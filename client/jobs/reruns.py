@@ -23,7 +23,11 @@ log = logging.getLogger("penstock")
 def statuses_of(status: str | Iterable[str]) -> set[str]:
     """Return the statuses in a list, or in a string with commas. Raises InvalidArgument."""
     names = [name.strip() for name in status.split(",")] if isinstance(status, str) else status
-    if not isinstance(names, list | tuple | set | frozenset) or not names or any(it not in RETRIABLE for it in names):
+    if (
+        not isinstance(names, list | tuple | set | frozenset)
+        or not names
+        or any(name not in RETRIABLE for name in names)
+    ):
         raise InvalidArgument(f"status is {shown(status)}", "give dead, done, cancelled, or several: done,cancelled")
     return {*names}
 
@@ -60,26 +64,32 @@ def rerun(queue: str, offsets: Sequence[int], args: Mapping[str, Any]) -> Steps[
 
     Jobs that the broker refuses are skipped. The first refusal is raised at the end, and names the new jobs.
     """
-    new: list[Span] = []
+    new_spans: list[Span] = []
     refusal: PenstockError | None = None
     skipped = 0
     for first, count in spans_of(offsets):
         end = first + count
         while first < end:
-            asked = {"queue": queue, "offset": first, "count": min(end - first, RETRY_MAX), **args}
+            request_args = {"queue": queue, "offset": first, "count": min(end - first, RETRY_MAX), **args}
             try:
-                body = yield from rerun_batch(asked)
+                body = yield from rerun_batch(request_args)
             except (InvalidArgument, NotFound) as error:
                 refusal = refusal or error
                 skipped = skipped + 1
                 first = first + 1
                 continue
-            is_adjacent = bool(new) and sum(new[-1]) == body["offset"]
-            new.append((new[-1][0], new.pop()[1] + body["count"]) if is_adjacent else (body["offset"], body["count"]))
+
+            is_adjacent = bool(new_spans) and sum(new_spans[-1]) == body["offset"]
+            new_spans.append(
+                (new_spans[-1][0], new_spans.pop()[1] + body["count"])
+                if is_adjacent
+                else (body["offset"], body["count"])
+            )
             first += body["count"]
+
     if refusal is None:
-        return new
+        return new_spans
     if len(offsets) > 1:
-        others = f"the others run again as {array_id(queue, new)}" if new else "none was retried"
-        refusal.hint = f"{skipped:,} of {len(offsets):,} jobs were refused, and {others}; {refusal.hint}"
+        others_text = f"the others run again as {array_id(queue, new_spans)}" if new_spans else "none was retried"
+        refusal.hint = f"{skipped:,} of {len(offsets):,} jobs were refused, and {others_text}; {refusal.hint}"
     raise refusal

@@ -63,22 +63,24 @@ def find_lost_in(terms: Terms, ref: QueueRef, term: Term, indexes: Mapping[int, 
     if count != terms.count:  # The latest term may have begun on a backup.
         by_queue = {}
         _kept[terms] = terms.count, by_queue
-    kept = by_queue.setdefault((ref.name, ref.incarnation, term), KeptJobs())
+    kept_jobs = by_queue.setdefault((ref.name, ref.incarnation, term), KeptJobs())
 
-    yield from kept.extend(ref.name, term, max(doubted))
-    return (yield from find_lost(ref.name, term, {offset: indexes[offset] for offset in doubted if offset > kept.last}))
+    yield from kept_jobs.extend(ref.name, term, max(doubted))
+    return (
+        yield from find_lost(ref.name, term, {offset: indexes[offset] for offset in doubted if offset > kept_jobs.last})
+    )
 
 
 def find_lost(queue: str, term: Term, indexes: Mapping[int, int]) -> Steps[list[int]]:
     """Return the lost offsets among jobs from before `term`. `indexes` has each job's log index, or else 0."""
     doubted = [offset for offset, index in indexes.items() if not 0 < index < term.start]
     is_later: dict[int, bool] = {}
-    for at in range(0, len(doubted), STATUSES_MAX):
-        args = {"queue": queue, "offsets": doubted[at : at + STATUSES_MAX], "term_ms": term.began_ms}
+    for start in range(0, len(doubted), STATUSES_MAX):
+        args = {"queue": queue, "offsets": doubted[start : start + STATUSES_MAX], "term_ms": term.began_ms}
         with suppress(InvalidArgument, PermissionDenied):  # The node is older, or the job belongs to another user.
             jobs = (yield Request("job_status", args)).body["jobs"]
-            is_later |= {it["offset"]: it["is_later"] for it in jobs if "is_later" in it}
-            is_later |= {it["offset"]: True for it in jobs if it["status"] == JobStatus.UNKNOWN}
+            is_later |= {job["offset"]: job["is_later"] for job in jobs if "is_later" in job}
+            is_later |= {job["offset"]: True for job in jobs if job["status"] == JobStatus.UNKNOWN}
     return [offset for offset in doubted if is_later.get(offset, indexes[offset] >= term.start)]
 
 
@@ -95,14 +97,15 @@ def check_handles(handles: Iterable[Any]) -> Steps[None]:
     for job in handles:
         if job._terms != (terms := job._connection.session.terms).count:
             groups.setdefault((terms, job._terms, job.queue, job._ref.incarnation), []).append(job)
-    for (terms, before, queue, incarnation), jobs in groups.items():
+    for (terms, checked_count, queue, incarnation), jobs in groups.items():
         count = terms.count
-        term = terms.find_next(before)
+        term = terms.find_next(checked_count)
         # An id that a person has typed means the job that answers the first request.
-        found = (job for job in jobs if job._ref.incarnation is not None and not _was_unknown(job))
-        indexes = {job.offset: job._index for job in found}
+        bound_jobs = (job for job in jobs if job._ref.incarnation is not None and not _was_unknown(job))
+        indexes = {job.offset: job._index for job in bound_jobs}
         for offset in (yield from find_lost_in(terms, QueueRef(queue, incarnation), term, indexes)):
             raise make_error(queue, offset)
+
         for job in jobs:
             job._terms = count
             if job.cursor >= term.start:  # The job was imported into another log.
@@ -110,4 +113,6 @@ def check_handles(handles: Iterable[Any]) -> Steps[None]:
 
 
 def _was_unknown(job: Any) -> bool:
-    return not job._index and any(it is not None and it.status == JobStatus.UNKNOWN for it in (job.info, job._outcome))
+    return not job._index and any(
+        state is not None and state.status == JobStatus.UNKNOWN for state in (job.info, job._outcome)
+    )

@@ -32,29 +32,31 @@ def plain_result(job: JobRow | JobDetails, result: Any, is_saved: bool = False) 
     is_pickle = type(result) is bytes and flags.get("pickled_results") and str(job.task).startswith((CALL, PICKLED))
     if not is_pickle or result[:1] != b"\x80":
         return {}
-    found: Any = ... if flags.get("block") else literal_of(result, None if is_saved else OPCODES_MAX)
-    if found is None:
+
+    literal: Any = ... if flags.get("block") else literal_of(result, None if is_saved else OPCODES_MAX)
+    if literal is None:
         return {}
     if is_saved:
-        found = fields_of(found) or found
-    if type(found) not in (dict, tuple) or len(found) > COLUMNS_MAX:
-        found = {"value": found}
+        literal = fields_of(literal) or literal
+    if type(literal) not in (dict, tuple) or len(literal) > COLUMNS_MAX:
+        literal = {"value": literal}
+
     parts: dict[Any, Any] = {}
-    opened = 0  # Objects can refer to each other, so the number of their fields needs a limit too.
+    expanded_count = 0  # Objects can refer to each other, so the number of their fields needs a limit too.
 
     def add(path: tuple[Any, ...], value: Any) -> None:
-        nonlocal opened
+        nonlocal expanded_count
         fields = fields_of(value) if is_saved and len(path) < LEVELS_MAX else None
-        if fields and opened + len(fields) <= COLUMNS_MAX:
-            opened += len(fields)
+        if fields and expanded_count + len(fields) <= COLUMNS_MAX:
+            expanded_count += len(fields)
             value = fields
         elif len(path) > 1 or type(value) not in (dict, tuple) or len(value) > NESTED_MAX:
             parts[path if len(path) > 1 else path[0]] = value if type(value) in SCALARS else ...
             return
-        for inner, it in _list_items(value):
-            add((*path, inner), it)
+        for inner_key, item in _list_items(value):
+            add((*path, inner_key), item)
 
-    for key, value in _list_items(found):
+    for key, value in _list_items(literal):
         add((key,), value)
     return with_string_keys(parts, lambda key: ".".join(map(str, key)) if type(key) is tuple else str(key))
 
@@ -73,8 +75,8 @@ class ResultCells:
 
     def read(self, job: JobRow, result: Any) -> dict[str, Any]:
         """Return the cells of the next row."""
-        items = {f"result.{key}": it for key, it in plain_result(job, result, is_saved=True).items()}
-        cells = {column: it for column, it in items.items() if it is not ...}
+        items = {f"result.{key}": value for key, value in plain_result(job, result, is_saved=True).items()}
+        cells = {column: value for column, value in items.items() if value is not ...}
         self._filled.update(cells)
         if len(cells) < len(items):
             self._lacking[bool(cells), frozenset(items.keys() - cells.keys())] += 1
@@ -83,27 +85,30 @@ class ResultCells:
     @property
     def warning(self) -> str:
         """A warning if some rows have no cell at all, or none in a column that other rows fill. Else it is empty."""
-        rows = 0
-        holes = set[str]()
+        row_count = 0
+        missing_columns = set[str]()
         for (has_cells, columns), count in self._lacking.items():
             if not has_cells or columns & self._filled:
-                rows += count
-                holes |= columns & self._filled if has_cells else self._filled
-        if not rows:
+                row_count += count
+                missing_columns |= columns & self._filled if has_cells else self._filled
+        if not row_count:
             return ""
-        return f"{rows:,} of the finished rows gave no cell for {name_columns(holes) or 'their result'}. {ADVICE}"
+        return (
+            f"{row_count:,} of the finished rows gave no cell for {name_columns(missing_columns) or 'their result'}. "
+            f"{ADVICE}"
+        )
 
     @property
     def note(self) -> str:
         """A note if some parts of the results are objects in all rows, and so have no column. Else it is empty."""
         absent = {column for has_cells, columns in self._lacking if has_cells for column in columns} - self._filled
-        rows = sum(count for (_, columns), count in self._lacking.items() if columns & absent)
-        if not rows:
+        row_count = sum(count for (_, columns), count in self._lacking.items() if columns & absent)
+        if not row_count:
             return ""
-        return f"there is no column for {name_columns(absent)}. This affects {rows:,} of the rows. {ADVICE}"
+        return f"there is no column for {name_columns(absent)}. This affects {row_count:,} of the rows. {ADVICE}"
 
 
 def name_columns(columns: Set[str]) -> str:
     """Return the names of the first few columns, separated by commas."""
-    more = f" and {len(columns) - NAMED_MAX:,} more" if len(columns) > NAMED_MAX else ""
-    return ", ".join(sorted(columns)[:NAMED_MAX]) + more
+    overflow_note = f" and {len(columns) - NAMED_MAX:,} more" if len(columns) > NAMED_MAX else ""
+    return ", ".join(sorted(columns)[:NAMED_MAX]) + overflow_note

@@ -37,7 +37,7 @@ Run = tuple[int, int, bool]  # The first dead job, the count, and whether the jo
 log = logging.getLogger("penstock")
 
 
-def retry_jobs(queue: str, spans: Iterable[Span], fresh: bool = False, tells: bool = True) -> Steps[list[Span]]:
+def retry_jobs(queue: str, spans: Iterable[Span], fresh: bool = False, should_warn: bool = True) -> Steps[list[Span]]:
     """Retry the dead jobs in these ranges of offsets, and return the ranges of offsets of the new jobs."""
     spans = [*spans]
     plans = []
@@ -45,14 +45,15 @@ def retry_jobs(queue: str, spans: Iterable[Span], fresh: bool = False, tells: bo
     with suppress(ProtocolError):  # A broker before 0.9.0 has no plans.
         plans = yield from apply_to_spans("job_retry_plan", queue, spans)
     if not any(plan["runs"] or plan["forgotten"] is not None for plan in plans):  # These requests can share commits.
-        return (yield from conclude(queue, (yield from _move_letters(queue, spans, fresh)), tells))
+        return (yield from conclude(queue, (yield from _move_letters(queue, spans, fresh)), should_warn))
+
     for first, count in cut_spans(spans, RETRY_MAX):
         args = {"queue": queue, "offset": first, "count": count}
         if runs := (yield from _plan("job_retry", args)):
             retried += yield from _follow_plan("job_retry", args | _fresh_args(fresh), runs, itertools.repeat(None))
         else:
             retried += yield from _move_letters(queue, [(first, count)], fresh)
-    return (yield from conclude(queue, retried, tells))
+    return (yield from conclude(queue, retried, should_warn))
 
 
 def _move_letters(queue: str, spans: Iterable[Span], fresh: bool) -> Steps[list[Retried]]:
@@ -61,22 +62,23 @@ def _move_letters(queue: str, spans: Iterable[Span], fresh: bool) -> Steps[list[
     has_skipped_jobs = len(bodies) < sum(1 for _ in cut_spans(spans, RETRY_MAX))
     if has_skipped_jobs:
         yield from _check_queue(queue)
-    return [it for body in bodies for it in body["retried"]]
+    return [entry for body in bodies for entry in body["retried"]]
 
 
 def retry_dead(queue: str, limit: int | None, fresh: bool = False, once: str | None = None) -> Steps[list[Span]]:
     """Retry the oldest dead jobs of a queue, and return the ranges of offsets of the new jobs."""
     retried = list[Retried]()
     number = 0
-    left = None if limit is None else how_many(limit, "limit")
+    remaining = None if limit is None else how_many(limit, "limit")
     key = check_key(once)
-    while left != 0:
-        asked = RETRY_MAX if left is None else min(left, RETRY_MAX)
-        some = yield from retry_part("job_retry_dead", {"queue": queue, "limit": asked}, fresh, key)
-        retried += some
-        if sum(count for _, count, _ in some) < asked:
+
+    while remaining != 0:
+        request_limit = RETRY_MAX if remaining is None else min(remaining, RETRY_MAX)
+        part = yield from retry_part("job_retry_dead", {"queue": queue, "limit": request_limit}, fresh, key)
+        retried += part
+        if sum(count for _, count, _ in part) < request_limit:
             break
-        left = left and left - asked
+        remaining = remaining and remaining - request_limit
         number = number + 1
         key = once and f"{once}/{number}"
     return (yield from conclude(queue, retried))
@@ -88,23 +90,27 @@ def check_key(once: str | None) -> str | None:
 
 def retry_part(op: str, args: Mapping[str, Any], fresh: bool, once: str | None = None) -> Steps[list[Retried]]:
     """Do what one `job_retry` or `job_retry_dead` does, but let each job wait for the latest retries of its parents."""
-    plain = {**args, **_fresh_args(fresh)}
-    prefix = once and sha256(repr((once, op, {**plain, INCARNATIONS: None})).encode()).hexdigest()
-    stored = (yield from answered(once)) if once else None
-    done = (yield from _read_steps(prefix)) if prefix else []
-    retried = [it for body in done for it in _list_retried(body)]
-    if done and stored is not None:
+    request_args = {**args, **_fresh_args(fresh)}
+    prefix = once and sha256(repr((once, op, {**request_args, INCARNATIONS: None})).encode()).hexdigest()
+    stored_reply = (yield from answered(once)) if once else None
+    done_steps = (yield from _read_steps(prefix)) if prefix else []
+    retried = [entry for body in done_steps for entry in _list_retried(body)]
+    if done_steps and stored_reply is not None:
         return retried
-    left = {**args, "limit": args["limit"] - sum(count for _, count, _ in retried)} if "limit" in args else args
-    runs = [] if stored is not None else (yield from _plan(op, left))
-    if not runs and not done:
-        return _list_retried((yield from _send(op, plain, once)))
-    if not runs and left.get("limit"):  # An interrupted call has left only jobs that need no plan.
-        runs = [(0, left["limit"], False)]
-    keys = (prefix and f"{prefix}/{number}" for number in itertools.count(len(done)))
+
+    remaining_args = (
+        {**args, "limit": args["limit"] - sum(count for _, count, _ in retried)} if "limit" in args else args
+    )
+    runs = [] if stored_reply is not None else (yield from _plan(op, remaining_args))
+    if not runs and not done_steps:
+        return _list_retried((yield from _send(op, request_args, once)))
+    if not runs and remaining_args.get("limit"):  # An interrupted call has left only jobs that need no plan.
+        runs = [(0, remaining_args["limit"], False)]
+
+    keys = (prefix and f"{prefix}/{number}" for number in itertools.count(len(done_steps)))
     # With a key, a skipped step would leave a gap in the stored replies.
     may_skip = not once and ("limit" in args or args.get("count", 1) > 1)
-    retried += yield from _follow_plan(op, plain, runs, keys, may_skip)
+    retried += yield from _follow_plan(op, request_args, runs, keys, may_skip)
     if once:
         yield Request("transact", {"once": once}, wire.pack_payload([]))
     return retried
@@ -114,20 +120,21 @@ def _follow_plan(
     op: str, args: Mapping[str, Any], runs: Iterable[Run], keys: Iterator[str | None], may_skip: bool = True
 ) -> Steps[list[Retried]]:
     """Retry the jobs of a plan in its order. If `may_skip`, ignore the jobs that another client has just retried."""
-    same = {name: value for name, value in args.items() if name not in ("offset", "count", "limit")}
+    common_args = {name: value for name, value in args.items() if name not in ("offset", "count", "limit")}
     retried = list[Retried]()
     reruns = list[int]()
     for first, count, is_stale in runs:
         if not is_stale:
-            some = {"limit": count} if "limit" in args else {"offset": first, "count": count}
-            if body := (yield from _try_step(args["queue"], _send(op, same | some, next(keys)), may_skip)):
+            selection = {"limit": count} if "limit" in args else {"offset": first, "count": count}
+            if body := (yield from _try_step(args["queue"], _send(op, common_args | selection, next(keys)), may_skip)):
                 retried += _list_retried(body)
             continue
         for offset in range(first, first + count):
-            step = once_each(next(keys), rerun_batch({**same, "offset": offset}))
+            step = once_each(next(keys), rerun_batch({**common_args, "offset": offset}))
             if body := (yield from _try_step(args["queue"], step, may_skip)):
                 retried.append((offset, 1, body["offset"]))
                 reruns.append(body["offset"])
+
     yield from _warn_of_reruns(args["queue"], reruns)
     return retried
 
@@ -168,9 +175,10 @@ def _warn_of_reruns(queue: str, offsets: list[int]) -> Steps[None]:
             cancelled[offset] = info["reason"]
         if info["saved"]:
             saved.append(offset)
+
     for reason in itertools.islice(cancelled.values(), 1):
-        id = array_id(queue, spans_of([*cancelled]))
-        log.warning("the retry %s is cancelled, since %s: retry it to repair the pipeline", id, reason)
+        jobs_id = array_id(queue, spans_of([*cancelled]))
+        log.warning("the retry %s is cancelled, since %s: retry it to repair the pipeline", jobs_id, reason)
     if saved:
         log.warning(
             "the retry %s takes new results of its parents, but keeps the steps and the state that it saved before: if "
@@ -234,16 +242,19 @@ def _fresh_args(fresh: bool) -> dict[str, Any]:
     return {"fresh": True} if fresh else {}
 
 
-def conclude(queue: str, retried: Sequence[Retried], tells: bool = True) -> Steps[list[Span]]:
-    """Return the new jobs. If `tells`, warn of the jobs that the dead jobs have cancelled, which stay cancelled."""
-    offsets = (at for old, count, _ in retried if tells and old is not None for at in range(old, old + count))
+def conclude(queue: str, retried: Sequence[Retried], should_warn: bool = True) -> Steps[list[Span]]:
+    """Return the new jobs. If `should_warn`, warn that the jobs which the dead jobs have cancelled stay so."""
+    offsets = (
+        offset for old, count, _ in retried if should_warn and old is not None for offset in range(old, old + count)
+    )
     jobs = yield from _read_jobs(queue, itertools.islice(offsets, TOLD_MAX))
-    found = [(offset, child) for offset, info in jobs.items() for child in info["dependents"] or ()]
-    for offset, (name, first, count) in found[:1]:
-        id = array_id(name, [(first, count)])
+    dependents = [(offset, child) for offset, info in jobs.items() for child in info["dependents"] or ()]
+    for offset, (name, first, count) in dependents[:1]:
+        jobs_id = array_id(name, [(first, count)])
         log.warning(
             "%s%s stay%s cancelled because of %s/%d. To revive the whole pipeline, retry its last job. To revive only "
             "the next stage, run: penstock job retry %s",
-            id, " and others" * (len(found) > 1), "s" * (len(found) == count == 1), queue, offset, id,
+            jobs_id, " and others" * (len(dependents) > 1), "s" * (len(dependents) == count == 1),
+            queue, offset, jobs_id,
         )  # fmt: skip
     return [(int(new), int(count)) for _, count, new in retried]

@@ -118,8 +118,8 @@ class JobSpec(NamedTuple):
     def __str__(self) -> str:
         return str(getattr(self.source, "name", f"a job of the queue {self.queue}"))
 
-    def with_headers(self, more: Mapping[str, Any]) -> JobSpec:
-        return self._replace(headers={**self.headers, **more}) if more else self
+    def with_headers(self, extra_headers: Mapping[str, Any]) -> JobSpec:
+        return self._replace(headers={**self.headers, **extra_headers}) if extra_headers else self
 
     def with_call_headers(self, headers: CallHeaders) -> JobSpec:
         spec = self.with_headers(headers.shared)
@@ -127,16 +127,26 @@ class JobSpec(NamedTuple):
             return spec._replace(classes=headers.classes)
         return spec.with_headers({CLASSES: headers.classes[0]}) if headers.classes and headers.classes[0] else spec
 
-    def with_inputs(self, each: Sequence[Inputs | None]) -> JobSpec:
+    def with_inputs(self, job_inputs: Sequence[Inputs | None]) -> JobSpec:
         """Add the parents that the arguments of each job refer to, after those that the options name."""
         options = {**self.options}
-        given = options.pop("afters", None) or [options.get("after")] * len(each)
-        if len(given := several(given, "afters", "one for each job")) != len(each):
-            raise InvalidArgument(f"{len(given)} afters for {len(each)} jobs", "give one for each job, or None")
-        afters = [[*parents_of(after), *(it.after if it else ())] for after, it in zip(given, each, strict=True)]
-        options |= {"after": afters[0]} if len(each) == 1 else {"after": None, "afters": afters}
-        headers = {**self.headers, FROM_PARENTS: all(after is None for after in given)}
-        return self._replace(options=options, headers=headers, inputs=[s for it in each if it for s in it.sources])
+        explicit_afters = options.pop("afters", None) or [options.get("after")] * len(job_inputs)
+        if len(explicit_afters := several(explicit_afters, "afters", "one for each job")) != len(job_inputs):
+            raise InvalidArgument(
+                f"{len(explicit_afters)} afters for {len(job_inputs)} jobs", "give one for each job, or None"
+            )
+
+        afters = [
+            [*parents_of(after), *(inputs.after if inputs else ())]
+            for after, inputs in zip(explicit_afters, job_inputs, strict=True)
+        ]
+        options |= {"after": afters[0]} if len(job_inputs) == 1 else {"after": None, "afters": afters}
+        headers = {**self.headers, FROM_PARENTS: all(after is None for after in explicit_afters)}
+        return self._replace(
+            options=options,
+            headers=headers,
+            inputs=[source for inputs in job_inputs if inputs for source in inputs.sources],
+        )
 
     def for_calls(
         self, calls: Sequence[Arguments], is_table: bool = False, is_written: bool = True
@@ -151,6 +161,7 @@ class JobSpec(NamedTuple):
         headers = CallHeaders()
         inputs: list[Inputs | None] = [None] * len(calls)
         has_inputs = contains(calls[0][1] if len(calls) == 1 and not calls[0][0] else calls, Handle)
+
         for args, kwargs in calls:
             try:
                 if has_inputs and contains((args, kwargs), Handle):
@@ -158,17 +169,18 @@ class JobSpec(NamedTuple):
                 if type(kwargs) is not dict and not isinstance(kwargs, Mapping):
                     raise InvalidArgument(f"the arguments of {self} are {shown(kwargs)}", "give a dictionary")
                 kwargs = task._signature.from_table(kwargs) if is_table and not inputs[len(bodies)] else kwargs
-                body, own = task._prepare(args, kwargs, is_written, has_inputs)
+                body, call_headers = task._prepare(args, kwargs, is_written, has_inputs)
             except InvalidArgument as error:
                 if len(calls) == 1:
                     raise
                 raise InvalidArgument(f"job {len(bodies)} of {len(calls)}: {error.message}", error.hint) from error
             bodies.append(body)
             if len(calls) > 1:
-                headers.add(own)
+                headers.add(call_headers)
+
         if "ranks" in self.features:
             warn_of_fortran_order(str(self), bodies)
-        spec = self.with_headers(own) if len(calls) == 1 else self.with_call_headers(headers)
+        spec = self.with_headers(call_headers) if len(calls) == 1 else self.with_call_headers(headers)
         return spec.with_inputs(inputs) if has_inputs else spec, bodies
 
     def for_rows(self, rows: Any) -> tuple[JobSpec, Iterable[Any]]:
@@ -179,6 +191,7 @@ class JobSpec(NamedTuple):
 
             blanks = {name: None for name in (signature.blanks if signature else ()) if name in rows.columns}
             rows = [blanks | row for row in rows_of(rows, self.options.get("labels"))]
+
         check = None if signature else getattr(self.source, "_plain_check", None)
         if check and {*map(type, rows)} == {dict} and not contains(rows, Handle):
             with suppress(InvalidArgument):  # The slower way below names the job that is wrong.
@@ -208,6 +221,7 @@ class JobSpec(NamedTuple):
                 f"one function has made several tasks called {str(self)!r} for the queue {self.queue!r}",
                 'give each of them a name="..." of its own, so that pools can tell them apart',
             )
+
         header = one_header(options.get("headers"), options.get("key")) or {}
         if task is not None:
             header[TASK] = _task_header(task + self._suffix if pool_option(str(task)) else task)
@@ -260,7 +274,11 @@ def with_lists(options: Options) -> Options:
 
 def list_job_options(destination: str, function: Callable[..., Any]) -> list[str]:
     """Return the options of a function that sends jobs to `destination`, without those that it refuses."""
-    refused = {name for (place, name), (is_refused, _) in GAPS.items() if place == destination and is_refused}
+    refused = {
+        name
+        for (gap_destination, name), (is_refused, _) in GAPS.items()
+        if gap_destination == destination and is_refused
+    }
     return [name for name in list_options(function) if name not in refused]
 
 
@@ -286,6 +304,7 @@ def spec_for(
     if "headers" in options:  # They are read again after a wait, for example once a missing queue has been created.
         with suppress(RecursionError):  # `JobSpec.header` refuses headers that contain themselves.
             options = {**options, "headers": copy_nested(options["headers"])}
+
     if type(task) is JobSpec:
         spec = JobSpec(queue, task.task, options, *task[3:])
     elif isinstance(queue, str) and isinstance(task, str | None):
@@ -295,14 +314,15 @@ def spec_for(
         if task is not None and queue != spec.queue:
             raise InvalidArgument(f"the queue of {spec} is not {shown(queue)}", "give the task in place of the queue")
     else:
-        wrong = f"queue is {shown(queue)}" if task is None else f"task is {shown(task)}"
+        message = f"queue is {shown(queue)}" if task is None else f"task is {shown(task)}"
         raise InvalidArgument(
-            wrong, 'give a task, as in (square, {"x": 3}), or names: ("work", {"x": 3}, task="square")'
+            message, 'give a task, as in (square, {"x": 3}), or names: ("work", {"x": 3}, task="square")'
         )
+
     if destination != JOB and (spec.options or spec.source):
-        given = [name for name, value in spec.options.items() if value is not None]
-        given += ["reuse"] if spec.reuse and not spec.reuse.is_forced else []
-        check_support(destination, [*spec.features, *given], str(spec))
+        used_options = [name for name, value in spec.options.items() if value is not None]
+        used_options += ["reuse"] if spec.reuse and not spec.reuse.is_forced else []
+        check_support(destination, [*spec.features, *used_options], str(spec))
     # Executors run the hooks for each call. Transactions and schedules run them unless they send a plain message.
     return with_context(spec) if hooks and destination in (JOB, CALL, ARRAY, OUTBOX) else spec
 
@@ -338,13 +358,14 @@ def job_for(destination: str, queue: Any, args: Any, task: Any, options: Mapping
 
 def properties_of(options: Mapping[str, Any], count: int) -> dict[str, Any]:
     """Return the arguments of the `append` request for `count` jobs with these options. Raises InvalidArgument."""
-    others = {name: value for name, value in options.items() if name not in _OF_CLIENT}
-    for name in others:
+    message_options = {name: value for name, value in options.items() if name not in _OF_CLIENT}
+    for name in message_options:
         if name not in JOB_NAMES:
             refuse_option(name, "", sorted(JOB_NAMES))
+
     if options.get("id") is not None:
-        others["ids"] = [options["id"]]
-    properties = pack_batch(others, count) if others else {}
+        message_options["ids"] = [options["id"]]
+    properties = pack_batch(message_options, count) if message_options else {}
     if options.get("priority") == 0:  # send an explicit 0, or the jobs would get their task's priority
         properties["priority"] = 0
     return properties

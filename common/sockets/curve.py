@@ -97,22 +97,22 @@ class ZapAuthenticator:
     A ZeroMQ context can have only one authenticator.
     """
 
-    def __init__(self, socket: Socket, refused: Callable[[str, str, int], None]) -> None:
+    def __init__(self, socket: Socket, on_refused: Callable[[str, str, int], None]) -> None:
         """Bind the ZAP handler. Do this before binding other sockets, because libzmq accepts every key without it.
 
-        `socket` is a new REP socket. `refused` is called for each refused connection with its address, its key, and the
-        id of the removed node that had this key (or 0).
+        `socket` is a new REP socket. `on_refused` is called for each refused connection with its address, its key, and
+        the id of the removed node that had this key (or 0).
         """
         self._nodes: dict[str, int] = {}  # Maps each allowed public key to its node.
         self._removed: dict[str, int] = {}  # Maps the keys of removed nodes to those nodes.
-        self._refused = refused
+        self._refused = on_refused
         self.denied = 0  # The number of refused connections.
         self.socket = socket
         self.socket.bind(ZAP_ENDPOINT)
 
     def allow(self, node: int, key: str) -> None:
         """Accept connections from `node` with this key only. The key may be one that a removed node had before."""
-        self._nodes = {other: owner for other, owner in self._nodes.items() if owner != node}
+        self._nodes = {known_key: owner for known_key, owner in self._nodes.items() if owner != node}
         self._nodes[key] = node
         self._removed.pop(key, None)
 
@@ -128,16 +128,16 @@ class ZapAuthenticator:
 
     def answer(self, frames: list[bytes]) -> None:
         """Answer one ZAP request, whose frames are version, id, domain, address, identity, mechanism and key."""
-        version, number, domain, address, _, mechanism = frames[:6]
+        version, request_id, domain, address, _, mechanism = frames[:6]
         is_curve = len(frames) == 7 and (domain, mechanism) == (DOMAIN, b"CURVE")
         key = z85.encode(frames[6]).decode() if is_curve else ""
         if key in self._nodes:
-            reply = [version, number, b"200", b"", key.encode(), b""]
+            reply = [version, request_id, b"200", b"", key.encode(), b""]
         else:
             # libzmq passes the status to the other node, which then knows why it was refused.
             self.denied += 1
             status = REMOVED if key in self._removed else UNLISTED
-            reply = [version, number, b"%d" % status, b"this key is not accepted", b"", b""]
+            reply = [version, request_id, b"%d" % status, b"this key is not accepted", b"", b""]
             self._refused(address.decode(), key, self._removed.get(key, 0))
         self.socket.send_multipart(reply, zmq.NOBLOCK)
 

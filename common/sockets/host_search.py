@@ -28,9 +28,9 @@ Place = tuple[int, str, int]  # (address family, address, port)
 class HostSearch:
     """Resolves the host name of an endpoint in a background thread.
 
-    Once `is_done` is true, `found` is the endpoint with an IP address in place of the name. If there is no usable
-    address, `found` is None and `why` gives the reason. The file descriptor `fd` is then readable until `take` is
-    called.
+    Once `is_done` is true, `resolved_endpoint` is the endpoint with an IP address in place of the name. If there is no
+    usable address, it is None and `failure_reason` says why. The file descriptor `fd` is then readable until
+    `consume_signal` is called.
     """
 
     def __init__(self, endpoint: str) -> None:
@@ -53,15 +53,16 @@ class HostSearch:
         return search or HostSearch(endpoint)
 
     def _run(self) -> None:
-        asked = parse(self.endpoint)
+        endpoint = parse(self.endpoint)
         try:
-            places = addresses_of(asked.host, int(asked.port))
-            _, host, _ = places[0] if len(places) == 1 else first_to_answer(places)
-            self.found = asked._replace(host=host)
+            addresses = addresses_of(endpoint.host, int(endpoint.port))
+            _, host, _ = addresses[0] if len(addresses) == 1 else first_to_answer(addresses)
+            self.found = endpoint._replace(host=host)
         except socket.gaierror as error:
-            self.why = f"this machine knows no host {asked.host} ({error.strerror})"
+            self.why = f"this machine knows no host {endpoint.host} ({error.strerror})"
         except OSError as error:
-            self.why = f"no address of {asked.host} answers ({error.strerror})"
+            self.why = f"no address of {endpoint.host} answers ({error.strerror})"
+
         self._done_s = time.monotonic()
         self._writer.send(b"1")
         self.is_done = True  # Set this last, because another thread that sees it may close the sockets.
@@ -85,52 +86,54 @@ _unused: dict[tuple[int, str], HostSearch] = {}  # Lookups that were closed whil
 def addresses_of(host: str, port: int) -> list[Place]:
     """Resolve a host name, with IPv4 addresses first so that localhost means 127.0.0.1. Raises OSError."""
     try:
-        found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+        infos = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     except UnicodeError as error:
         raise socket.gaierror(socket.EAI_NONAME, str(error)) from error
-    found.sort(key=lambda it: it[0] != socket.AF_INET)
-    return list(dict.fromkeys((int(family), _text_of(place), port) for family, *_, place in found))
+    infos.sort(key=lambda info: info[0] != socket.AF_INET)
+    return list(dict.fromkeys((int(family), _text_of(socket_address), port) for family, *_, socket_address in infos))
 
 
-def _text_of(place: Sequence[Any]) -> str:
-    host = str(place[0])
-    scope = place[3] if len(place) > 3 else 0
+def _text_of(socket_address: Sequence[Any]) -> str:
+    host = str(socket_address[0])
+    scope = socket_address[3] if len(socket_address) > 3 else 0
     return f"{host}%{scope}" if scope and "%" not in host else host  # A link-local address needs its scope id.
 
 
-def first_to_answer(places: Sequence[Place]) -> Place:
+def first_to_answer(addresses: Sequence[Place]) -> Place:
     """Connect to the addresses in parallel, with staggered starts, and return the first that answers.
 
     Raises OSError if none answers.
     """
     error: OSError = TimeoutError(errno.ETIMEDOUT, f"nobody answered within {CONNECT_S:g} s")
-    waiting = [*places]
-    ends_s = time.monotonic() + CONNECT_S
-    next_s = 0.0
-    with ExitStack() as closing, DefaultSelector() as selector:
-        while (now_s := time.monotonic()) < ends_s and (waiting or selector.get_map()):
-            if waiting and (now_s >= next_s or not selector.get_map()):
-                next_s = now_s + NEXT_S
-                place = waiting.pop(0)
+    untried = [*addresses]
+    deadline_s = time.monotonic() + CONNECT_S
+    next_attempt_s = 0.0
+
+    with ExitStack() as stack, DefaultSelector() as selector:
+        while (now_s := time.monotonic()) < deadline_s and (untried or selector.get_map()):
+            if untried and (now_s >= next_attempt_s or not selector.get_map()):
+                next_attempt_s = now_s + NEXT_S
+                address = untried.pop(0)
                 try:
-                    selector.register(closing.enter_context(_begin(place)), EVENT_WRITE, place)
-                except OSError as refusal:
-                    error = refusal
+                    selector.register(stack.enter_context(_begin(address)), EVENT_WRITE, address)
+                except OSError as connect_error:
+                    error = connect_error
                 continue
-            for key, _ in selector.select((next_s if waiting else ends_s) - now_s):
+
+            for key, _ in selector.select((next_attempt_s if untried else deadline_s) - now_s):
                 attempt: socket.socket = key.fileobj  # type: ignore[assignment]  # as registered above
-                answered: Place = key.data
+                attempt_address: Place = key.data
                 code = attempt.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
                 if not code:
-                    return answered
+                    return attempt_address
                 error = _error(code)
                 selector.unregister(attempt)
     raise error
 
 
-def _begin(place: Place) -> socket.socket:
+def _begin(address: Place) -> socket.socket:
     """Start a non-blocking connect. Raises OSError if it fails immediately, for example without a route."""
-    family, host, port = place
+    family, host, port = address
     attempt = socket.socket(family)
     attempt.setblocking(False)
     code = attempt.connect_ex((host, port))

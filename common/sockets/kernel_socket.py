@@ -132,16 +132,17 @@ _reserve = cache(_Reserve)
 def _duplicate(fd: int) -> Iterator[socket.socket]:
     """Yield a temporary duplicate of the socket `fd`. Raises OSError if `fd` is not a socket."""
     reserve = _reserve()
-    with contextlib.ExitStack() as closing:
+    with contextlib.ExitStack() as stack:
         try:
-            copy = os.dup(fd)
-            closing.callback(os.close, copy)
+            duplicate_fd = os.dup(fd)
+            stack.callback(os.close, duplicate_fd)
         except OSError as error:
             if error.errno != errno.EMFILE:
                 raise
-            copy = closing.enter_context(reserve.duplicate(fd))
-        duplicate = socket.socket(fileno=copy)
-        closing.callback(duplicate.detach)
+            duplicate_fd = stack.enter_context(reserve.duplicate(fd))
+
+        duplicate = socket.socket(fileno=duplicate_fd)
+        stack.callback(duplicate.detach)
         yield duplicate
 
 

@@ -40,49 +40,55 @@ def bind(listener: zmq.Socket[bytes], endpoint: str, is_member: bool) -> str:
 
     `is_member` is true if the socket belongs to a node of a replicated broker that uses keys.
     """
-    asked = parse(endpoint)
-    if asked.path:
-        _check_path(endpoint, asked.path)
-    place = _at_address(asked, is_member) if asked.is_name else asked
+    requested = parse(endpoint)
+    if requested.path:
+        _check_path(endpoint, requested.path)
+
+    address = _at_address(requested, is_member) if requested.is_name else requested
     try:
-        listener.setsockopt(zmq.IPV6, int(":" in place.host))
-        listener.bind(str(place))
+        listener.setsockopt(zmq.IPV6, int(":" in address.host))
+        listener.bind(str(address))
     except zmq.ZMQError as error:
         hint = HINTS.get(error.errno, "is it an endpoint of this machine?")
         raise CannotListen(f"cannot listen on {endpoint}: {zmq.strerror(error.errno or 0)}", hint) from error
-    bound = listener.getsockopt_string(zmq.LAST_ENDPOINT)
-    if asked.is_name and place.host in ANY_HOSTS:
-        _bind_ipv6(listener, int(parse(bound).port))
-    if asked.is_name:
-        logger.info("listens on %s for %s", bound, endpoint)
-        if asked.is_reachable and not parse(bound).is_reachable:
+
+    bound_endpoint = listener.getsockopt_string(zmq.LAST_ENDPOINT)
+    if requested.is_name and address.host in ANY_HOSTS:
+        _bind_ipv6(listener, int(parse(bound_endpoint).port))
+    if requested.is_name:
+        logger.info("listens on %s for %s", bound_endpoint, endpoint)
+        if requested.is_reachable and not parse(bound_endpoint).is_reachable:
             logger.warning(
                 "other machines cannot connect to %s: on this machine, %s is %s (see /etc/hosts); listen on tcp://0.0.0.0:%s",
-                endpoint, asked.host, parse(bound).host, parse(bound).port,
+                endpoint, requested.host, parse(bound_endpoint).host, parse(bound_endpoint).port,
             )  # fmt: skip
-    return bound
+    return bound_endpoint
 
 
 def as_asked(endpoint: str, bound: str) -> str:
     """Return `endpoint`, with a wildcard port replaced by the actual port in `bound`, the result of `bind`."""
-    asked = parse(endpoint)
-    return str(asked._replace(port=parse(bound).port)) if asked.port in (ANY_PORT, "0") else endpoint
+    requested = parse(endpoint)
+    return str(requested._replace(port=parse(bound).port)) if requested.port in (ANY_PORT, "0") else endpoint
 
 
-def _at_address(asked: Endpoint, is_member: bool) -> Endpoint:
+def _at_address(endpoint: Endpoint, is_member: bool) -> Endpoint:
     """Return the address to bind for an endpoint that has a host or interface name."""
-    if asked.host in (name for _, name in socket.if_nameindex()):
-        return asked  # libzmq resolves the name of a network interface itself.
-    if is_member and asked.is_reachable:
-        return asked._replace(host="0.0.0.0")
+    if endpoint.host in (name for _, name in socket.if_nameindex()):
+        return endpoint  # libzmq resolves the name of a network interface itself.
+    if is_member and endpoint.is_reachable:
+        return endpoint._replace(host="0.0.0.0")
+
     try:
-        found = socket.getaddrinfo(asked.host, None, type=socket.SOCK_STREAM)
+        infos = socket.getaddrinfo(endpoint.host, None, type=socket.SOCK_STREAM)
     except OSError as error:
         raise CannotListen(
-            f"cannot listen on {asked}: this machine knows no host {asked.host}", "give one of its addresses"
+            f"cannot listen on {endpoint}: this machine knows no host {endpoint.host}", "give one of its addresses"
         ) from error
-    addresses = [str(place[0]) for family, *_, place in sorted(found, key=lambda it: it[0] != socket.AF_INET)]
-    return asked._replace(host=addresses[0])
+    addresses = [
+        str(socket_address[0])
+        for family, *_, socket_address in sorted(infos, key=lambda info: info[0] != socket.AF_INET)
+    ]
+    return endpoint._replace(host=addresses[0])
 
 
 def _bind_ipv6(listener: zmq.Socket[bytes], port: int) -> None:
@@ -91,15 +97,15 @@ def _bind_ipv6(listener: zmq.Socket[bytes], port: int) -> None:
     libzmq is handed a prepared IPv6-only socket, because its own socket would try to bind the IPv4 port again.
     """
     try:
-        with socket.socket(socket.AF_INET6) as ready:
-            ready.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-            ready.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            ready.setblocking(False)
-            ready.bind(("::", port))
-            ready.listen(BACKLOG)
-            listener.setsockopt(zmq.USE_FD, ready.fileno())
+        with socket.socket(socket.AF_INET6) as ipv6_socket:
+            ipv6_socket.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+            ipv6_socket.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            ipv6_socket.setblocking(False)
+            ipv6_socket.bind(("::", port))
+            ipv6_socket.listen(BACKLOG)
+            listener.setsockopt(zmq.USE_FD, ipv6_socket.fileno())
             listener.bind(f"tcp://[::]:{port}")
-            ready.detach()
+            ipv6_socket.detach()
     except OSError as error:
         if error.errno != errno.EAFNOSUPPORT:  # EAFNOSUPPORT only means that this machine has no IPv6.
             logger.warning("cannot listen on tcp://[::]:%d: %s", port, error.strerror)
@@ -111,6 +117,7 @@ def _check_path(endpoint: str, path: str) -> None:
     """Raise CannotListen if an ipc path is in use, because libzmq would delete whatever is there."""
     if path.startswith(("@", "*")):
         return  # This is an abstract socket, or a request for a new temporary path.
+
     try:
         mode = os.stat(path).st_mode
     except OSError:
@@ -119,6 +126,7 @@ def _check_path(endpoint: str, path: str) -> None:
         raise CannotListen(
             f"cannot listen on {endpoint}: a file that is not a socket is in the way", "give another path"
         )
+
     with socket.socket(socket.AF_UNIX) as probe:
         probe.settimeout(PROBE_S)
         try:

@@ -24,18 +24,19 @@ def raise_file_limit() -> None:
     if resource is None:
         return
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft < (most := system.file_limit()):
-        resource.setrlimit(resource.RLIMIT_NOFILE, (most, hard))
+    if soft < (limit := system.file_limit()):
+        resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
 
 
 def check_free_files(count: int) -> None:
     """Raise LimitReached unless this process can open `count` more files. libzmq would silently fail to connect."""
     if resource is None:
         return
-    opened: list[int] = []
+
+    descriptors: list[int] = []
     try:
         for _ in range(count):
-            opened.append(os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC))
+            descriptors.append(os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC))
     except OSError as error:
         if error.errno == errno.ENFILE:
             raise LimitReached(
@@ -43,6 +44,7 @@ def check_free_files(count: int) -> None:
             ) from None
         if error.errno != errno.EMFILE:
             raise
+
         soft = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
         hard = system.file_limit()
         remedy = f"start this program after `ulimit -n {hard}`" if soft < hard else RAISE
@@ -51,5 +53,5 @@ def check_free_files(count: int) -> None:
             f"share one client within a process, or {remedy}",
         ) from None
     finally:
-        for each in opened:
-            os.close(each)
+        for descriptor in descriptors:
+            os.close(descriptor)

@@ -50,6 +50,7 @@ class Sockets:
             *self._heartbeats(kind, endpoint),
         ):  # fmt: skip
             socket.setsockopt(option, value)
+
         if self.keys is not None and kind != zmq.REP:  # The REP socket is for ZAP, which stays within this process.
             self._encrypt(socket, self.keys, is_server=kind in (zmq.ROUTER, zmq.XPUB), key=key)
         return socket
@@ -72,6 +73,7 @@ class Sockets:
         if kind != zmq.DEALER:
             return [(zmq.TCP_KEEPALIVE, 1), (zmq.TCP_KEEPALIVE_IDLE, 1), (zmq.TCP_KEEPALIVE_INTVL, 1),
                     (zmq.TCP_KEEPALIVE_CNT, 2)]  # fmt: skip
+
         # libzmq's timeout would cut a frame that is still arriving. Where possible, `Transfers` counts bytes instead.
         timeout_ms = 0 if has_counters(endpoint) else self.election_ms
         return [(zmq.HEARTBEAT_IVL, max(self.election_ms // 4, 1)), (zmq.HEARTBEAT_TIMEOUT, timeout_ms),

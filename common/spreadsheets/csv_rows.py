@@ -44,9 +44,9 @@ class Padded(str):
 class CsvRows:
     """The rows of a CSV file that are not empty. Cells have no spaces around them. Raises InvalidArgument.
 
-    `starts` has the numbers of the lines that start with a byte order mark, and so were the first line of a file.
-    `quoted` has the numbers of the first lines that start with a quotation mark.
-    `empty` has the numbers of the rows whose cells are all empty, except those that a spreadsheet leaves at the end.
+    `bom_lines` has the numbers of the lines that start with a byte order mark, and so were the first line of a file.
+    `quoted_lines` has the numbers of the first lines that start with a quotation mark. `empty_lines` has the numbers of
+    the rows whose cells are all empty, except those that a spreadsheet leaves at the end.
     """
 
     def __init__(self, data: bytes, name: str, delimiter: str | None) -> None:
@@ -56,71 +56,80 @@ class CsvRows:
         self._encoding = "utf-16" if data.startswith(WIDE) else "utf-8"
         self.starts, self.quoted = set[int](), set[int]()
         csv.field_size_limit(max(CELL_CHARS_MAX, csv.field_size_limit()))
+
         try:
             with self._opened() as file:
-                sample = part = file.read(SAMPLE_CHARS)
-                while part and "\0" not in part:
-                    part = file.read(1 << 20)
+                sample = chunk = file.read(SAMPLE_CHARS)
+                while chunk and "\0" not in chunk:
+                    chunk = file.read(1 << 20)
         except UnicodeError:
-            part = "\0"
-        if part:
+            chunk = "\0"
+        if chunk:
             text_of(data, name)  # This raises the error, with its line number.
-        said = SAYS.match(sample := sample.removeprefix(BOM))
-        self._has_sep = said is not None
-        self.delimiter = delimiter or (_delimiter(sample) if said is None else said[1])
-        between = re.escape(self.delimiter)
-        space = "" if self.delimiter == " " else rf"[^\S\r\n{between}]*+"
-        quoted = rf'{space and " *+"}"((?:[^"]++|"")*+)"{space}(?={between}|[\r\n]*\Z)'
-        field = rf'(?:{quoted}|(?! *")[^{between}]*+)' if space else rf'(?:{quoted}|(?!")[^ ]*+)'
-        self._well_formed = re.compile(rf"{field}(?:{between}{field})*+[\r\n]*")
-        self._fields = re.compile(rf"(?:\A|{between})(?:{quoted}|([^{between}]*+))")
+
+        sep_match = SAYS.match(sample := sample.removeprefix(BOM))
+        self._has_sep = sep_match is not None
+        self.delimiter = delimiter or (_delimiter(sample) if sep_match is None else sep_match[1])
+
+        separator = re.escape(self.delimiter)
+        space = "" if self.delimiter == " " else rf"[^\S\r\n{separator}]*+"
+        quoted = rf'{space and " *+"}"((?:[^"]++|"")*+)"{space}(?={separator}|[\r\n]*\Z)'
+        field = rf'(?:{quoted}|(?! *")[^{separator}]*+)' if space else rf'(?:{quoted}|(?!")[^ ]*+)'
+        self._well_formed = re.compile(rf"{field}(?:{separator}{field})*+[\r\n]*")
+        self._fields = re.compile(rf"(?:\A|{separator})(?:{quoted}|([^{separator}]*+))")
 
     def _opened(self) -> io.TextIOWrapper:
         return io.TextIOWrapper(io.BytesIO(self._data), self._encoding, newline="")
 
     def __iter__(self) -> Iterator[Line]:
-        written = list[str]()
-        empty = list[int]()
+        raw_lines = list[str]()
+        trailing_empty = list[int]()
 
-        def lines() -> Iterator[str]:
+        def read_lines() -> Iterator[str]:
             for number, line in enumerate(self._opened(), 1):
-                if line[0] == BOM and not written:
+                if line[0] == BOM and not raw_lines:
                     self.starts.add(number)
                     line = line.lstrip(BOM)
-                written.append(line)
+                raw_lines.append(line)
                 yield line
 
-        rows = csv.reader(lines(), delimiter=self.delimiter, skipinitialspace=self.delimiter != " ")
-        start = 1
+        rows = csv.reader(read_lines(), delimiter=self.delimiter, skipinitialspace=self.delimiter != " ")
+        line_number = 1
         for row in rows:
             cells = [*map(str.strip, row)]
-            if '"' in written[0]:
-                cells = self._quoted(start, written, row, cells)
-            if any(cells) and not (start == 1 and self._has_sep):
-                yield Line(start, cells)
-                self.empty.update(empty)
-                empty.clear()
-            elif not any(cells) and written[0].strip(" \r\n"):
-                (self.empty.add if '"' in written[0] else empty.append)(start)
-            start = rows.line_num + 1
-            written.clear()
+            if '"' in raw_lines[0]:
+                cells = self._quoted(line_number, raw_lines, row, cells)
 
-    def _quoted(self, number: int, written: list[str], row: list[str], cells: list[str]) -> list[str]:
+            if any(cells) and not (line_number == 1 and self._has_sep):
+                yield Line(line_number, cells)
+                self.empty.update(trailing_empty)
+                trailing_empty.clear()
+            elif not any(cells) and raw_lines[0].strip(" \r\n"):
+                (self.empty.add if '"' in raw_lines[0] else trailing_empty.append)(line_number)
+
+            line_number = rows.line_num + 1
+            raw_lines.clear()
+
+    def _quoted(self, number: int, raw_lines: list[str], row: list[str], cells: list[str]) -> list[str]:
         """Correct the cells of a row that has quotation marks, of which the csv module drops some silently."""
-        raw = "".join(written)
+        raw = "".join(raw_lines)
         if number < SAMPLE_CHARS and raw[0] == '"':
             self.quoted.add(number)
+
         if not self._well_formed.fullmatch(raw):
-            if len(written) > 1:
+            if len(raw_lines) > 1:
                 raise InvalidArgument(
                     f"{self._name}, line {number}: a quotation mark is not closed",
                     'write a " within a cell as "", in a quoted cell',
                 )
-            typed = [(plain or inner.replace('""', '"')).strip() for inner, plain in self._fields.findall(raw)]
-            return [it[1:-1].replace('\\"', '"') if ESCAPED.fullmatch(it) else it for it in typed]
-        for place, cell in enumerate(row if cells != row else ()):
-            if cell != cells[place] and '"{}"'.format(cell.replace('"', '""')) in raw:
-                cells[place] = padded = Padded(cells[place])
+            literal_cells = [
+                (unquoted or quoted.replace('""', '"')).strip() for quoted, unquoted in self._fields.findall(raw)
+            ]
+            return [cell[1:-1].replace('\\"', '"') if ESCAPED.fullmatch(cell) else cell for cell in literal_cells]
+
+        for index, cell in enumerate(row if cells != row else ()):
+            if cell != cells[index] and '"{}"'.format(cell.replace('"', '""')) in raw:
+                cells[index] = padded = Padded(cells[index])
                 padded.whole = cell
         return cells
 
@@ -131,18 +140,24 @@ def _delimiter(text: str) -> str:
     sample = [line for line in sample if not line.startswith("#")] or sample
     if sample and OF_WRITE_TABLE.fullmatch(sample[0]):
         return " "
-    best = NOTHING
-    most = 0
+
+    best_delimiter = NOTHING
+    best_count = 0
     for delimiter in (*DELIMITERS, "|"):
         widths: list[int] = []
         with suppress(csv.Error):  # Reading the whole file reports the error with its line.
             widths += map(len, csv.reader(sample, delimiter=delimiter))
         count = max((count for width, count in Counter(widths).items() if width > 1), default=0)
         splits_all = count == len(widths)
-        if count > most and (splits_all or (delimiter != "|" and (2 * count >= len(widths) or widths[0] > 1))):
-            best = delimiter
-            most = count
+        if count > best_count and (splits_all or (delimiter != "|" and (2 * count >= len(widths) or widths[0] > 1))):
+            best_delimiter = delimiter
+            best_count = count
+
     # Commas do not separate columns if the file has one column with decimal commas, as in "EUR", "1,08", "1,09".
-    if best == "," and "," not in sample[0] and all(is_number(line.strip()) for line in sample[1:-1] or sample[1:]):
+    if (
+        best_delimiter == ","
+        and "," not in sample[0]
+        and all(is_number(line.strip()) for line in sample[1:-1] or sample[1:])
+    ):
         return NOTHING
-    return best
+    return best_delimiter

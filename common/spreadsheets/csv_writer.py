@@ -53,11 +53,13 @@ def _cell(value: Any, warnings: set[str] | None = None) -> tuple[str | int | flo
         return "", False
     if isinstance(value, float):
         return float(value), False
+
     value = jsonable(value, warnings)
     if isinstance(value, bool):
         return "TRUE" if value else "FALSE", False
     if isinstance(value, float) or (isinstance(value, int) and abs(value) < EXACT_MAX):
         return value, False
+
     text = value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
     if is_cut := len(text) > CELL_MAX:
         text = f"{text[:CELL_MAX]}... {len(text) - CELL_MAX} characters left out"
@@ -92,24 +94,35 @@ class Spreadsheet:
                 for name in (name for name in names if name not in self._names):
                     self._parts[2 if type(name) is LateName else part].append(name)
                     self._names.add(name)
-        first, second, third = self._parts
-        line = self._line(map(cells.get, first))
-        more = b"," + self._line(map(cells.get, second)) if second else b""
-        late = b"," + self._line(map(cells.get, third)) if third else b""
-        self._rows.write(_ROW.pack(len(first), len(line), len(second), len(more), len(third), len(late)))
-        self._rows.write(line + more + late)
+
+        ordinary_names, appended_names, late_names = self._parts
+        ordinary_bytes = self._line(map(cells.get, ordinary_names))
+        appended_bytes = b"," + self._line(map(cells.get, appended_names)) if appended_names else b""
+        late_bytes = b"," + self._line(map(cells.get, late_names)) if late_names else b""
+        self._rows.write(
+            _ROW.pack(
+                len(ordinary_names),
+                len(ordinary_bytes),
+                len(appended_names),
+                len(appended_bytes),
+                len(late_names),
+                len(late_bytes),
+            )
+        )
+        self._rows.write(ordinary_bytes + appended_bytes + late_bytes)
 
     def lines(self) -> Iterator[bytes]:
         """Yield the lines of the CSV file in UTF-8, with their line endings."""
-        (first, second, third) = self._parts
+        (ordinary_names, appended_names, late_names) = self._parts
         read = self._rows.read
-        yield codecs.BOM_UTF8 + self._line(map(str, [*first, *second, *third])) + b"\r\n"
+        yield codecs.BOM_UTF8 + self._line(map(str, [*ordinary_names, *appended_names, *late_names])) + b"\r\n"
+
         self._rows.seek(0)
         while head := read(_ROW.size):
-            cells, size, more, more_size, late, late_size = _ROW.unpack(head)
-            line = read(size) + b"," * (len(first) - max(cells, 1))
-            line += read(more_size) + b"," * (len(second) - more)
-            yield line + read(late_size) + b"," * (len(third) - late) + b"\r\n"
+            ordinary_count, ordinary_size, appended_count, appended_size, late_count, late_size = _ROW.unpack(head)
+            line = read(ordinary_size) + b"," * (len(ordinary_names) - max(ordinary_count, 1))
+            line += read(appended_size) + b"," * (len(appended_names) - appended_count)
+            yield line + read(late_size) + b"," * (len(late_names) - late_count) + b"\r\n"
 
     def _line(self, values: Iterable[Any]) -> bytes:
         """Join cells as the `csv` module does, which is several times slower because it examines each character."""

@@ -44,24 +44,28 @@ def plain_number(text: str, mark: str) -> str | None:
     """Return a number whose decimal separator is `mark` as Python would read it, or None if `text` is not a number."""
     if type(text) is Number or (mark == POINT and _PLAIN.fullmatch(text)):
         return str(text)
-    found = _GROUPED[mark].fullmatch(_narrow(text).strip())
-    if found is None or _ADDRESS.fullmatch(text):
+
+    match = _GROUPED[mark].fullmatch(_narrow(text).strip())
+    if match is None or _ADDRESS.fullmatch(text):
         return None
-    whole, gap, decimals, exponent, percent = found.groups()
-    plain = whole.replace(gap or " ", "") + ("" if decimals is None else POINT + decimals.replace(" ", ""))
-    if not _PLAIN.fullmatch(plain := plain + (exponent or "")):
+
+    integer_part, group_separator, decimals, exponent, percent = match.groups()
+    normalized = integer_part.replace(group_separator or " ", "") + (
+        "" if decimals is None else POINT + decimals.replace(" ", "")
+    )
+    if not _PLAIN.fullmatch(normalized := normalized + (exponent or "")):
         return None
-    return repr(float(Decimal(plain).scaleb(-2))) if percent else plain
+    return repr(float(Decimal(normalized).scaleb(-2))) if percent else normalized
 
 
 def mark_in(text: str) -> tuple[str, bool] | None:
     """Return the decimal separator that a cell suggests and whether it is certain, or None if it suggests none."""
-    narrow = _narrow(text)
-    if type(text) is Number or not (POINT in narrow or COMMA in narrow):
+    ascii_text = _narrow(text)
+    if type(text) is Number or not (POINT in ascii_text or COMMA in ascii_text):
         return None
     marks = [mark for mark in OTHER if plain_number(text, mark) is not None]
-    if len(marks) == 2 and _EITHER.match(narrow):
-        return POINT if POINT in narrow else COMMA, False
+    if len(marks) == 2 and _EITHER.match(ascii_text):
+        return POINT if POINT in ascii_text else COMMA, False
     return (marks[0], True) if marks else None
 
 

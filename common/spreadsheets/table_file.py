@@ -59,45 +59,51 @@ class TableFile(NamedTuple):
     is_marked: bool
     empty: list[int]
 
-    def column(self, place: int) -> list[str]:
-        return [line.cells[place] for line in self.lines]
+    def column(self, index: int) -> list[str]:
+        return [line.cells[index] for line in self.lines]
 
-    def where(self, line: int, place: int) -> str:
+    def where(self, line: int, index: int) -> str:
         """Describe the position of a cell for an error message."""
-        return f"{self.name}, line {line}, column {self.header.cells[place]!r}"
+        return f"{self.name}, line {line}, column {self.header.cells[index]!r}"
 
     def decimal_mark(self, cells: Iterable[Cell], hint: str) -> str:
         """Return the decimal separator of the numbers in these cells, or raise InvalidArgument with `hint`."""
-        sure = dict[str, Cell]()
-        perhaps = dict[str, Cell]()
+        certain = dict[str, Cell]()
+        uncertain = dict[str, Cell]()
         for cell in cells:
-            if found := mark_in(cell[2]):
-                (sure if found[1] else perhaps).setdefault(found[0], cell)
-        if len(sure) == 1:
-            return next(iter(sure))
-        if not sure and COMMA not in perhaps and not (perhaps and self.delimiter in (";", "\t")):
+            if guess := mark_in(cell[2]):
+                (certain if guess[1] else uncertain).setdefault(guess[0], cell)
+
+        if len(certain) == 1:
+            return next(iter(certain))
+        if not certain and COMMA not in uncertain and not (uncertain and self.delimiter in (";", "\t")):
             return POINT
-        doubts = sorted(sure.values()) or [min(perhaps.values())]
-        numbers = " and ".join(dict.fromkeys(str(each[0]) for each in doubts))
+
+        ambiguous_cells = sorted(certain.values()) or [min(uncertain.values())]
+        numbers = " and ".join(dict.fromkeys(str(cell[0]) for cell in ambiguous_cells))
         raise InvalidArgument(
             f"{self.name}, line {numbers}: a comma or point there could be a decimal mark or a thousands separator, "
-            "as in " + " and ".join(f"{text!r} in the column {self.header.cells[at]!r}" for _, at, text in doubts),
+            "as in "
+            + " and ".join(
+                f"{text!r} in the column {self.header.cells[index]!r}" for _, index, text in ambiguous_cells
+            ),
             hint,
         )
 
-    def check_names(self, places: Iterable[int], hint: str = "") -> None:
+    def check_names(self, indexes: Iterable[int], hint: str = "") -> None:
         """Raise InvalidArgument if one of these columns has no name or a repeated name, or if the names are numbers."""
-        where = f"{self.name}, line {self.header.number}"
+        position = f"{self.name}, line {self.header.number}"
         seen = set[str]()
-        for place in places:
-            if not (name := self.header.cells[place]):
-                raise InvalidArgument(f"{where}: column {place + 1} has no name", f"name each column{hint}")
+        for index in indexes:
+            if not (name := self.header.cells[index]):
+                raise InvalidArgument(f"{position}: column {index + 1} has no name", f"name each column{hint}")
             if name in seen:
-                raise InvalidArgument(f"{where}: two columns are called {name!r}", f"give each a unique name{hint}")
+                raise InvalidArgument(f"{position}: two columns are called {name!r}", f"give each a unique name{hint}")
             seen.add(name)
+
         if seen and all(is_number(name) and not name.isdecimal() for name in seen):
             raise InvalidArgument(
-                f"{where}: the header has numbers instead of names", f"the first line names the columns{hint}"
+                f"{position}: the header has numbers instead of names", f"the first line names the columns{hint}"
             )
 
 
@@ -125,45 +131,54 @@ def table_of(
     `hint` is appended to the hints of errors that the right delimiter or header would fix.
     """
     data = file.read(BYTES_MAX + 1)
-    starts = set[int]()
+    bom_lines = set[int]()
     hidden = list[int]()
     if len(data) > BYTES_MAX:
         raise InvalidArgument(f"{name} is larger than {BYTES_MAX >> 20} MiB", "split it into several files")
     if data.startswith(OLD_EXCEL):
         raise InvalidArgument(f"{name} is an old or encrypted Excel file", "save it as .xlsx or CSV without a password")
+
     rows: Iterable[Line]
     if data.startswith(ZIP):
         from .workbook import read_sheet  # It imports openpyxl, which is slow.
 
-        read = read_sheet(data, name, sheet)
-        titles, header = _top(name, read.lines, header_line)
-        read.fill_merged(header)
-        rows = read.lines
+        worksheet = read_sheet(data, name, sheet)
+        titles, header = _top(name, worksheet.lines, header_line)
+        worksheet.fill_merged(header)
+        rows = worksheet.lines
         delimiter = ""
-        hidden = [number for number in read.hidden if number > header.number]
+        hidden = [number for number in worksheet.hidden if number > header.number]
     elif sheet is not None:
         raise InvalidArgument(f"{name} is not a workbook, so it has no sheet {sheet!r}", "leave out the sheet")
     else:
-        rows = text = CsvRows(data, name, delimiter)
+        rows = csv_rows = CsvRows(data, name, delimiter)
         titles, header = _top(name, rows, header_line)
-        delimiter = text.delimiter
-        starts = text.starts
-        header, rows = _aligned(header, text)
+        delimiter = csv_rows.delimiter
+        bom_lines = csv_rows.starts
+        header, rows = _aligned(header, csv_rows)
+
     names = [*header.cells]
     if names[0].startswith("#") and names[0][1:].strip().isidentifier():  # numpy.savetxt writes such a header.
         names[0] = names[0][1:].strip()
-    used, repeats, comments = _checked(name, header, _below(header, rows), starts, hint)
+    used_columns, repeats, comments = _checked(name, header, _below(header, rows), bom_lines, hint)
     skipped = {*repeats, *comments}
-    width = len(used)
+    width = len(used_columns)
 
-    def lines() -> Iterator[Line]:
+    def read_lines() -> Iterator[Line]:
         for line in _below(header, rows):
             if line.number not in skipped:
-                yield line if len(line.cells) == width else Line(line.number, [line.cells[place] for place in used])
+                yield (
+                    line
+                    if len(line.cells) == width
+                    else Line(line.number, [line.cells[index] for index in used_columns])
+                )
 
-    named = Line(header.number, [" ".join(names[place].split()) for place in used])
-    empty = sorted(number for number in text.empty if number > header.number) if delimiter else []
-    return TableFile(name, named, Lines(lines), delimiter, titles, repeats, comments, hidden, 1 in starts, empty)
+    clean_header = Line(header.number, [" ".join(names[index].split()) for index in used_columns])
+
+    empty = sorted(number for number in csv_rows.empty if number > header.number) if delimiter else []
+    return TableFile(
+        name, clean_header, Lines(read_lines), delimiter, titles, repeats, comments, hidden, 1 in bom_lines, empty
+    )
 
 
 def _below(header: Line, rows: Iterable[Line]) -> Iterator[Line]:
@@ -173,30 +188,38 @@ def _below(header: Line, rows: Iterable[Line]) -> Iterator[Line]:
 def _top(name: str, rows: Iterable[Line], header_line: int | None) -> tuple[list[Line], Line]:
     """Return the rows above the header, and the header."""
     lines = [*islice(rows, header_line or TOP_LINES)]
-    at = _header(name, lines) if header_line is None else sum(line.number < header_line for line in lines)
-    if at == len(lines) or header_line not in (None, lines[at].number):
+    index = _header(name, lines) if header_line is None else sum(line.number < header_line for line in lines)
+    if index == len(lines) or header_line not in (None, lines[index].number):
         raise InvalidArgument(
             f"{name}, line {header_line or 1}: there is no header", "the first line names the columns"
         )
-    return lines[:at], lines[at]
+    return lines[:index], lines[index]
 
 
-def _aligned(header: Line, text: CsvRows) -> tuple[Line, Iterable[Line]]:
+def _aligned(header: Line, csv_rows: CsvRows) -> tuple[Line, Iterable[Line]]:
     """Join runs of spaces that separate columns, and add the empty name of R's row names to the header."""
-    rows: Iterable[Line] = text
-    if text.delimiter == " ":
+    rows: Iterable[Line] = csv_rows
+    if csv_rows.delimiter == " ":
         width = len(header.cells) if all(header.cells) else 0
         header = Line(header.number, [*filter(None, header.cells)])
-        rows = Lines(lambda: (it if len(it.cells) == width else Line(it[0], [*filter(None, it[1])]) for it in text))
-    first = next(_below(header, rows), header)
-    is_of_r = text.delimiter in " \t" or {header.number, first.number} <= text.quoted
-    if is_of_r and len(first.cells) == len(header.cells) + 1 and first.cells[-1] and first.cells[0][:1] != "#":
+        rows = Lines(
+            lambda: (line if len(line.cells) == width else Line(line[0], [*filter(None, line[1])]) for line in csv_rows)
+        )
+
+    first_row = next(_below(header, rows), header)
+    is_from_r = csv_rows.delimiter in " \t" or {header.number, first_row.number} <= csv_rows.quoted
+    if (
+        is_from_r
+        and len(first_row.cells) == len(header.cells) + 1
+        and first_row.cells[-1]
+        and first_row.cells[0][:1] != "#"
+    ):
         header = Line(header.number, ["", *header.cells])
     return header, rows
 
 
 def _checked(
-    name: str, header: Line, rows: Iterable[Line], starts: set[int], hint: str
+    name: str, header: Line, rows: Iterable[Line], bom_lines: set[int], hint: str
 ) -> tuple[list[int], list[int], list[int]]:
     """Check the width of each row. Return the columns in use, and the line numbers of repeated headers and comments.
 
@@ -204,18 +227,19 @@ def _checked(
     """
     names = header.cells
     width = len(header.cells)
-    unused = {place for place in range(width) if not names[place]}
-    known = {*names}
+    unused = {index for index in range(width) if not names[index]}
+    name_set = {*names}
     repeats = list[int]()
     comments = list[int]()
-    shortest = header
+    suspect_row = header
     has_numbers = False
     has_words = width - len(unused) > 1
+
     for line in rows:
         cells = line.cells
-        if cells[0] in known and (cells == names or ["", *cells] == names):
+        if cells[0] in name_set and (cells == names or ["", *cells] == names):
             repeats.append(line.number)
-        elif cells[0] in known and width > 1 and sorted(cells) == sorted(names):
+        elif cells[0] in name_set and width > 1 and sorted(cells) == sorted(names):
             raise InvalidArgument(
                 f"{name}, line {line.number} repeats the header with its columns in another order",
                 "submit the joined files one by one",
@@ -223,23 +247,25 @@ def _checked(
         elif cells[0][:1] == "#" and (len(cells) != width or cells[0].startswith("#q2:")) and _is_comment(cells, width):
             comments.append(line.number)
         elif any(cells[width:]):
-            shortest = line
+            suspect_row = line
             break
         else:
-            shortest = line if len(cells) < len(shortest.cells) else shortest
+            suspect_row = line if len(cells) < len(suspect_row.cells) else suspect_row
             if unused:
-                unused = {place for place in unused if place >= len(cells) or not cells[place]}
+                unused = {index for index in unused if index >= len(cells) or not cells[index]}
             if not has_words:
                 has_numbers = True
                 has_words = not all(map(is_number, filter(None, cells)))
-    used = [place for place in range(width) if place not in unused]
-    if not used[-1] < len(shortest.cells) <= width:
+
+    used = [index for index in range(width) if index not in unused]
+    if not used[-1] < len(suspect_row.cells) <= width:
         raise InvalidArgument(
-            f"{name}, line {shortest.number}: {len(shortest.cells)} values",
+            f"{name}, line {suspect_row.number}: {len(suspect_row.cells)} values",
             f"there are {width} columns: {', '.join(names[:20])}{hint}",
         )
+
     if len(used) == 1 and (has_words or not has_numbers):
-        repeats = [number for number in repeats if number in starts]
+        repeats = [number for number in repeats if number in bom_lines]
     return used, repeats, comments
 
 
@@ -250,21 +276,24 @@ def _is_comment(cells: list[str], width: int) -> bool:
 
 def _header(name: str, lines: list[Line]) -> int:
     """Return the index of the header, which is the first line that is neither a title nor a comment."""
-    filled = [sum(map(bool, line.cells)) for line in lines]
-    plain = [at for at, line in enumerate(lines) if line.cells[0][:1] != "#"]
-    width = max((filled[at] for at in plain), default=0)
-    if not plain and len(lines) > 1 and len({*filled}) == 1 < filled[0]:  # The data starts with # too.
+    filled_counts = [sum(map(bool, line.cells)) for line in lines]
+    uncommented = [index for index, line in enumerate(lines) if line.cells[0][:1] != "#"]
+    width = max((filled_counts[index] for index in uncommented), default=0)
+    if (
+        not uncommented and len(lines) > 1 and len({*filled_counts}) == 1 < filled_counts[0]
+    ):  # The data starts with # too.
         return 0
-    for at, (line, below) in enumerate(pairwise(lines)):
+
+    for index, (line, below) in enumerate(pairwise(lines)):
         has_values_below = any(map(is_number, below.cells)) and not below.cells[0].startswith("#")
         if line.cells[0].startswith("#") and line.cells[0] != "#":
-            rows = [lines[each] for each in plain if each > at]
-            if filled[at] != width or not (has_values_below or _names_words(name, line, below, rows)):
+            rows = [lines[row_index] for row_index in uncommented if row_index > index]
+            if filled_counts[index] != width or not (has_values_below or _names_words(name, line, below, rows)):
                 continue
-        elif filled[at] == 1 and width > 1 and not has_values_below and (line.cells[0] or width > 2 or at):
+        elif filled_counts[index] == 1 and width > 1 and not has_values_below and (line.cells[0] or width > 2 or index):
             continue
-        return at
-    return max(0, len(filled) - 1)
+        return index
+    return max(0, len(filled_counts) - 1)
 
 
 def _names_words(name: str, line: Line, below: Line, rows: list[Line]) -> bool:

@@ -44,31 +44,33 @@ class Sheet(NamedTuple):
         """Copy the value of each merged cell below the header into the rows and columns that the cell spans."""
         for area in self.merged:
             first, end = (bisect_left(self.lines, (number,)) for number in (area.min_row, area.max_row + 1))
-            places = range(bisect_left(self.columns, area.min_col), bisect_left(self.columns, area.max_col + 1))
-            if area.min_row <= header.number or first == end or not places:
+            indexes = range(bisect_left(self.columns, area.min_col), bisect_left(self.columns, area.max_col + 1))
+            if area.min_row <= header.number or first == end or not indexes:
                 continue
-            named = [place for place in places if header.cells[place] or place == places[0]]
-            value = self.lines[first].cells[places[0]]
-            if value and len(named) > 1 and len(named) >= sum(map(bool, header.cells)):
+
+            named_indexes = [index for index in indexes if header.cells[index] or index == indexes[0]]
+            value = self.lines[first].cells[indexes[0]]
+            if value and len(named_indexes) > 1 and len(named_indexes) >= sum(map(bool, header.cells)):
                 raise InvalidArgument(
                     f"{self.name}: the merged cell {area.coord} spans all columns, as a heading or a footnote does",
                     "delete its row",
                 )
+
             for line in self.lines[first:end]:
-                for place in named:
-                    line.cells[place] = value
+                for index in named_indexes:
+                    line.cells[index] = value
 
 
 def read_sheet(data: bytes, name: str, sheet: str | None) -> Sheet:
     """Read a sheet. Without `sheet`, only one visible sheet may have contents. Raises InvalidArgument."""
     try:
         archive = zipfile.ZipFile(io.BytesIO(data))
-        if sum(each.file_size for each in archive.infolist()) > UNPACKED_MAX:
+        if sum(member.file_size for member in archive.infolist()) > UNPACKED_MAX:
             raise InvalidArgument(
                 f"{name} unpacks to more than {UNPACKED_MAX >> 30} GiB", "split it into several files"
             )
-        books = [each for each in archive.namelist() if each.endswith("workbook.xml")]
-        is_calculated = not any(UNCALCULATED.search(archive.read(each)) for each in books)
+        workbook_parts = [member for member in archive.namelist() if member.endswith("workbook.xml")]
+        is_calculated = not any(UNCALCULATED.search(archive.read(member)) for member in workbook_parts)
         with (
             warnings.catch_warnings(action="ignore", category=UserWarning),  # These concern styles and extensions.
             closing(load_workbook(io.BytesIO(data), read_only=True, data_only=True)) as book,
@@ -110,32 +112,35 @@ def _read(parser: _Parser, name: str, is_calculated: bool) -> Sheet:
                     f"{name}, cell {cell.coordinate} has a formula without a result",
                     "open the file in a spreadsheet, recalculate it, and save it again",
                 )
+
         is_hidden = parser.row_dimensions.pop(str(number), {}).get("hidden") in ("1", "true")
         if row := {cell.column: text for cell, _ in cells if (text := _text(cell))}:
             rows.append((number, row))
             hidden += [number] * is_hidden
+
     columns = sorted({column for _, row in rows for column in row})
     lines = [Line(number, [row.get(column, "") for column in columns]) for number, row in rows]
     return Sheet(name, lines, columns, [*parser.merged_cells.mergeCell] if parser.merged_cells else [], hidden)
 
 
-def _sheet(book: Any, name: str, wanted: str | None) -> Any:
-    if wanted is not None:
-        if wanted not in (titles := [sheet.title for sheet in book.worksheets]):
-            raise InvalidArgument(f"{name} has no sheet {wanted!r}", f"its sheets are {', '.join(map(repr, titles))}")
-        return book[wanted]
-    used = [
+def _sheet(book: Any, name: str, title: str | None) -> Any:
+    if title is not None:
+        if title not in (titles := [sheet.title for sheet in book.worksheets]):
+            raise InvalidArgument(f"{name} has no sheet {title!r}", f"its sheets are {', '.join(map(repr, titles))}")
+        return book[title]
+
+    filled_sheets = [
         sheet
         for sheet in book.worksheets
         if sheet.sheet_state == "visible"
         and any(cell.value is not None for _, row in _Parser(sheet).rows() for cell, _ in row)
     ]
-    if len(used) > 1:
+    if len(filled_sheets) > 1:
         raise InvalidArgument(
-            f"{name} has the sheets {', '.join(repr(sheet.title) for sheet in used)}",
-            f"choose one with --sheet {used[0].title!r} if the command has that option, or save it as CSV",
+            f"{name} has the sheets {', '.join(repr(sheet.title) for sheet in filled_sheets)}",
+            f"choose one with --sheet {filled_sheets[0].title!r} if the command has that option, or save it as CSV",
         )
-    return (used or book.worksheets)[0]
+    return (filled_sheets or book.worksheets)[0]
 
 
 def _text(cell: Any) -> str:
@@ -149,5 +154,5 @@ def _text(cell: Any) -> str:
     if isinstance(value, (date, time)):
         return value.isoformat()
     if isinstance(value, str):
-        return Text(CONTROL.sub(lambda found: chr(int(found[1], 16)), value).strip())
+        return Text(CONTROL.sub(lambda match: chr(int(match[1], 16)), value).strip())
     return "" if value is None else str(value)

@@ -50,9 +50,9 @@ _EXITS: Final = (os.CLD_EXITED, os.CLD_KILLED, os.CLD_DUMPED)
 logger = logging.getLogger("penstock")
 
 
-def require_linux(what: str) -> None:
+def require_linux(subject: str) -> None:
     raise InvalidArgument(
-        f"{what} needs Linux", "on macOS, Penstock is meant for development on one machine: `penstock up`"
+        f"{subject} needs Linux", "on macOS, Penstock is meant for development on one machine: `penstock up`"
     )
 
 
@@ -88,7 +88,7 @@ def allocate(descriptor: int, size: int) -> None:
 
 
 def mounts() -> list[tuple[str, str, str]]:
-    return [(each.mountpoint, each.fstype, each.opts) for each in psutil.disk_partitions(all=True)]
+    return [(partition.mountpoint, partition.fstype, partition.opts) for partition in psutil.disk_partitions(all=True)]
 
 
 def refresh_status(path: str) -> None:
@@ -98,12 +98,12 @@ def refresh_status(path: str) -> None:
 
 
 def descriptors() -> list[int]:
-    found = []
+    open_descriptors = []
     for descriptor in range(_FILES_MAX):
         with suppress(OSError):
             os.fstat(descriptor)
-            found.append(descriptor)
-    return found
+            open_descriptors.append(descriptor)
+    return open_descriptors
 
 
 def is_pipe(descriptor: int) -> bool:
@@ -151,21 +151,21 @@ _leaders: Final[set[int]] = set()
 
 def die_with_parent(parent: int | None = None) -> None:
     # A task that holds the GIL delays this thread.
-    found = os.getppid()
-    if found == 1 if parent is None else found != parent:
+    actual_parent = os.getppid()
+    if actual_parent == 1 if parent is None else actual_parent != parent:
         os._exit(1)
 
     def watch() -> None:
-        while os.getppid() == found:
+        while os.getppid() == actual_parent:
             time.sleep(_LOOK_S)
         (os.killpg if os.getpid() in _leaders else os.kill)(os.getpid(), signal.SIGKILL)
 
     # The thread inherits the mask, so it never takes a signal that is meant for the main thread.
-    before = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+    previous_mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     try:
         threading.Thread(target=watch, name="penstock parent", daemon=True).start()
     finally:
-        signal.pthread_sigmask(signal.SIG_SETMASK, before)
+        signal.pthread_sigmask(signal.SIG_SETMASK, previous_mask)
 
 
 def take_group_along() -> None:
@@ -253,7 +253,7 @@ def can_fork() -> bool:
     return False  # The system's libraries start threads, and may crash in a forked process.
 
 
-def set_command_line(words: Iterable[str]) -> None:
+def set_command_line(argv: Iterable[str]) -> None:
     require_linux("changing the command line")
 
 
@@ -274,7 +274,7 @@ def has_open(pid: int, file: os.stat_result) -> bool:
 def open_paths(pid: int) -> set[str]:
     # Files that are only mapped are not found.
     with suppress(psutil.Error):
-        return {each.path for each in psutil.Process(pid).open_files()}
+        return {file.path for file in psutil.Process(pid).open_files()}
     return set()
 
 
@@ -375,7 +375,7 @@ class Traffic:
     def watch(self, descriptor: int) -> None:
         pass
 
-    def changed(self, most: int) -> list[int]:
+    def changed(self, limit: int) -> list[int]:
         return []
 
     def close(self) -> None:
@@ -396,8 +396,10 @@ class Hangups:
         self._poll.unregister(descriptor)
 
     def first(self) -> int | None:
-        ended = select.POLLHUP | select.POLLNVAL  # The second means that this side has closed the socket in turn.
-        return next((descriptor for descriptor, events in self._poll.poll(0) if events & ended), None)
+        hangup_events = (
+            select.POLLHUP | select.POLLNVAL
+        )  # The second means that this side has closed the socket in turn.
+        return next((descriptor for descriptor, events in self._poll.poll(0) if events & hangup_events), None)
 
     def close(self) -> None:
         pass

@@ -43,17 +43,17 @@ class FileSystem(NamedTuple):
         return self.kind == "ceph" or (self.kind == "lustre" and "flock" in self.options)
 
 
-def file_system_of(folder: Path) -> FileSystem:
-    """Return the file system that holds `folder`. If its type is unknown, it counts as local."""
-    folder = folder.resolve()
-    found = FileSystem("")
-    longest = 0
-    for point, kind, options in system.mounts():
+def file_system_of(directory: Path) -> FileSystem:
+    """Return the file system that holds `directory`. If its type is unknown, it counts as local."""
+    directory = directory.resolve()
+    file_system = FileSystem("")
+    longest_prefix = 0
+    for mount_point, kind, options in system.mounts():
         # A later mount hides an earlier one at the same place.
-        if len(point) >= longest and folder.is_relative_to(point):
-            found = FileSystem(kind, frozenset(options.split(",")))
-            longest = len(point)
-    return found
+        if len(mount_point) >= longest_prefix and directory.is_relative_to(mount_point):
+            file_system = FileSystem(kind, frozenset(options.split(",")))
+            longest_prefix = len(mount_point)
+    return file_system
 
 
 def identify_disk(path: str) -> tuple[str, str, int, bool]:
@@ -61,12 +61,15 @@ def identify_disk(path: str) -> tuple[str, str, int, bool]:
     return socket.gethostname(), system.namespace("pid")[0], os.stat(path).st_dev, file_system_of(Path(path)).is_shared
 
 
-def is_same_disk(path: str, theirs: Sequence[Any]) -> bool:
+def is_same_disk(path: str, other_disk: Sequence[Any]) -> bool:
     """Return whether `path` may be on the disk that `identify_disk` has described in another process.
 
     Equal inode numbers do not prove that, because hosts that were made from one image have them too.
     """
-    (host, kernel, device, is_shared), (our_host, our_kernel, our_device, is_ours_shared) = theirs, identify_disk(path)
+    (host, kernel, device, is_shared), (our_host, our_kernel, our_device, is_ours_shared) = (
+        other_disk,
+        identify_disk(path),
+    )
     if kernel == our_kernel and device == our_device:
         return True
     # A file server sees a local disk where its clients see a shared one. With an equal name, the host has rebooted.

@@ -44,8 +44,8 @@ _TCP_INFO_SIZE: Final = 136
 _COUNTERS_AT: Final = 120  # The offset of tcpi_bytes_acked in `struct tcp_info`. tcpi_bytes_received follows it.
 
 
-def require_linux(what: str) -> None:
-    """Raise InvalidArgument on other systems. `what` is the subject of the message, such as "a replicated broker"."""
+def require_linux(subject: str) -> None:
+    """Raise InvalidArgument on other systems. `subject` starts the message, such as "a replicated broker"."""
 
 
 @cache
@@ -290,12 +290,12 @@ def _arguments_area() -> tuple[int, int]:
     return start, end - start
 
 
-def set_command_line(words: Iterable[str]) -> None:
-    """Make `ps` show a Python process with these words, of at most 15 characters in all. This needs `can_fork`."""
+def set_command_line(argv: Iterable[str]) -> None:
+    """Make `ps` show a Python process with `argv`, of at most 15 characters in all. This needs `can_fork`."""
     import ctypes
 
     start, size = _arguments_area()
-    ctypes.memmove(start, "\0".join(words).encode().ljust(size, b"\0"), size)
+    ctypes.memmove(start, "\0".join(argv).encode().ljust(size, b"\0"), size)
     _libc().prctl(_PR_SET_NAME, os.fsencode(os.path.basename(sys.executable)), 0, 0, 0)
 
 
@@ -310,24 +310,24 @@ def initial_environment() -> dict[str, str]:
 def has_open(pid: int, file: os.stat_result) -> bool:
     """Return whether one of this user's processes has a file open."""
     with suppress(OSError):
-        for each in [*Path(f"/proc/{pid}/fd").iterdir()]:
+        for entry in [*Path(f"/proc/{pid}/fd").iterdir()]:
             with suppress(OSError):  # The descriptor has just been closed.
-                if os.path.samestat(each.stat(), file):
+                if os.path.samestat(entry.stat(), file):
                     return True
     return False
 
 
 def open_paths(pid: int) -> set[str]:
     """Return the paths of the files that a process has open or mapped."""
-    opened: set[str] = set()
+    paths: set[str] = set()
     with suppress(*_GONE):
         lines = Path(f"/proc/{pid}/maps").read_text(errors="replace").splitlines()
-        opened.update(line.split(maxsplit=5)[-1] for line in lines)
+        paths.update(line.split(maxsplit=5)[-1] for line in lines)
     with suppress(*_GONE):
         for entry in Path(f"/proc/{pid}/fd").iterdir():
             with suppress(*_GONE):
-                opened.add(os.readlink(entry))
-    return opened
+                paths.add(os.readlink(entry))
+    return paths
 
 
 def _stat(pid: int | str) -> list[bytes]:
@@ -453,8 +453,8 @@ class Traffic:
         with suppress(FileExistsError):  # An earlier connection with the same descriptor has already registered it.
             self._epoll.register(descriptor, select.EPOLLIN | select.EPOLLOUT | select.EPOLLET)
 
-    def changed(self, most: int) -> list[int]:
-        return [descriptor for descriptor, _ in self._epoll.poll(0, most)]
+    def changed(self, limit: int) -> list[int]:
+        return [descriptor for descriptor, _ in self._epoll.poll(0, limit)]
 
 
 class Hangups:
@@ -470,8 +470,8 @@ class Hangups:
         self._epoll.unregister(descriptor)
 
     def first(self) -> int | None:
-        ended = self._epoll.poll(0, maxevents=1)
-        return ended[0][0] if ended else None
+        events = self._epoll.poll(0, maxevents=1)
+        return events[0][0] if events else None
 
     def close(self) -> None:
         self._epoll.close()

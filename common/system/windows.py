@@ -12,8 +12,8 @@ HAS_TCP_COUNTERS: Final = False
 SOCKET_PATH_MAX: Final = 107
 
 
-def require_linux(what: str) -> None:
-    raise InvalidArgument(f"{what} needs Linux", "run it in WSL 2 or on a Linux host, and connect with --endpoint")
+def require_linux(subject: str) -> None:
+    raise InvalidArgument(f"{subject} needs Linux", "run it in WSL 2 or on a Linux host, and connect with --endpoint")
 
 
 def sync(descriptor: int) -> None:

@@ -79,9 +79,9 @@ def byte_lines(file: BinaryIO, name: str = "stdin", size_max: int = LINE_MAX) ->
 
     Raises TooLarge as soon as a line is known to have more than `size_max` bytes.
     """
-    for number, whole in enumerate(_joined(_parts(file, name), name, size_max)):
+    for number, raw_line in enumerate(_joined(_parts(file, name), name, size_max)):
         # Concatenated files also have byte order marks in the middle.
-        line = whole.removeprefix(MARK).rstrip(b"\r\n")
+        line = raw_line.removeprefix(MARK).rstrip(b"\r\n")
         if not number and b"\r" in line:
             log.warning(
                 "%s, line 1 contains carriage returns (CR), which do not end a line. If the file has CR line endings, "
@@ -115,7 +115,7 @@ def _parts(file: BinaryIO, name: str) -> Iterator[bytes]:
 
 def _joined(parts: Iterator[bytes], name: str, size_max: int) -> Iterator[bytes]:
     """Join `parts` into lines. Raises TooLarge if a line would have more than `size_max` bytes."""
-    begun: list[bytes] = []
+    pending_parts: list[bytes] = []
     number = 1
     size = 0
     for part in parts:
@@ -125,17 +125,19 @@ def _joined(parts: Iterator[bytes], name: str, size_max: int) -> Iterator[bytes]
                 f"{name}, line {number} has more than {size_max} bytes",
                 "check that the input has one item on each line; write larger data to a file and send its path",
             )
+
         if not part.endswith(b"\n"):
-            begun.append(part)
+            pending_parts.append(part)
             continue
-        if begun:
-            part = b"".join([*begun, part])
-            begun = []
+        if pending_parts:
+            part = b"".join([*pending_parts, part])
+            pending_parts = []
         yield part
         number = number + 1
         size = 0
+
     if size:
-        yield b"".join(begun)
+        yield b"".join(pending_parts)
 
 
 def _narrowed(first: bytes, file: BinaryIO, name: str) -> Iterator[bytes]:

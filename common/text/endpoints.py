@@ -75,18 +75,24 @@ def _read_several(text: object, name: str, read: Callable[[object, str], str]) -
     parts = _split(text) if isinstance(text, str) else []
     if len(parts) < 2:
         return [read(text, name)]
+
     try:
         return [read(part, name) for part in parts]
     except InvalidArgument:
-        meant = str(text).strip().removeprefix("tcp://").replace(",", ".")
-        if why_no_place(meant):
+        with_dots = str(text).strip().removeprefix("tcp://").replace(",", ".")
+        if why_no_place(with_dots):
             raise
-        raise _refused(text, name, "there is a comma where a dot belongs", f"tcp://{meant}") from None
+        raise _refused(text, name, "there is a comma where a dot belongs", f"tcp://{with_dots}") from None
 
 
 def _split(text: str) -> list[str]:
     parts = BEFORE_SCHEME.split(text.strip(" \t\r\n,"))
-    return [each for part in parts for each in ([part] if part.startswith("ipc://") else BETWEEN.split(part)) if each]
+    return [
+        endpoint
+        for part in parts
+        for endpoint in ([part] if part.startswith("ipc://") else BETWEEN.split(part))
+        if endpoint
+    ]
 
 
 def to_connect(text: object, name: str = "endpoint") -> str:
@@ -107,57 +113,62 @@ def to_listen(text: object, name: str) -> str:
 
 def parse(endpoint: str) -> Endpoint:
     """Split an already validated endpoint into its parts."""
-    scheme, _, rest = endpoint.partition("://")
+    scheme, _, location = endpoint.partition("://")
     if scheme == "ipc":
-        return Endpoint("", path=rest)
-    host, _, port = rest.rpartition(":")
+        return Endpoint("", path=location)
+    host, _, port = location.rpartition(":")
     return Endpoint(host.strip("[]"), port)
 
 
-def is_same_host(one: str, other: str) -> bool:
+def is_same_host(first: str, second: str) -> bool:
     """Return whether two names may mean the same host. One of them may lack the domain."""
-    short, long = sorted((one.strip("[]").lower(), other.strip("[]").lower()), key=len)
+    short, long = sorted((first.strip("[]").lower(), second.strip("[]").lower()), key=len)
     return short == long or (long.startswith(f"{short}.") and not NUMBER.fullmatch(long.rpartition(".")[2]))
 
 
 def _read(text: object, name: str) -> Endpoint:
     if not isinstance(text, str) or not text.strip():
         raise InvalidArgument(f"{name} is {text!r:.80}", f'give an endpoint, such as "{EXAMPLE}"')
-    scheme, separator, rest = text.strip().partition("://")
+
+    scheme, separator, location = text.strip().partition("://")
     if not separator:
         scheme = "tcp"
-        rest = text.strip()
+        location = text.strip()
     if scheme.lower() == "ipc":
-        return _at_path(text, name, rest)
+        return _at_path(text, name, location)
+
     if scheme.lower() != "tcp":
-        host = rest.partition("/")[0].partition(":")[0]
+        host = location.partition("/")[0].partition(":")[0]
         example = EXAMPLE if why_no_host(host) else f"tcp://{host}:{PORT}"
-        why = f"{scheme}:// does not lead to a broker"
+        reason = f"{scheme}:// does not lead to a broker"
         if scheme.lower() == "ssh":
-            why = "a broker cannot listen on an ssh address: only clients use them"
-        raise _refused(text, name, why, example)
-    if rest.startswith("127.1:"):  # Accept this common shorthand for 127.0.0.1.
-        rest = f"127.0.0.1:{rest.removeprefix('127.1:')}"
-    if why := why_no_place(rest):
-        raise _refused(text, name, why, _repaired(rest))
-    host, _, port = rest.rpartition(":")
+            reason = "a broker cannot listen on an ssh address: only clients use them"
+        raise _refused(text, name, reason, example)
+
+    if location.startswith("127.1:"):  # Accept this common shorthand for 127.0.0.1.
+        location = f"127.0.0.1:{location.removeprefix('127.1:')}"
+    if reason := why_no_place(location):
+        raise _refused(text, name, reason, _repaired(location))
+    host, _, port = location.rpartition(":")
     return Endpoint(host.strip("[]"), port)
 
 
-def why_no_place(place: str) -> str:
+def why_no_place(host_and_port: str) -> str:
     """Return the reason why this string is not a valid HOST:PORT, or "" if it is valid."""
-    if BETWEEN.search(place):
+    if BETWEEN.search(host_and_port):
         return "this must be a single one, without spaces and commas"
-    if place.endswith("/"):
+    if host_and_port.endswith("/"):
         return "there is a slash at its end"
-    host, colon, port = place.rpartition(":")
-    if place.endswith("]") or not colon or not port:
+
+    host, colon, port = host_and_port.rpartition(":")
+    if host_and_port.endswith("]") or not colon or not port:
         return "it has no port"
     is_bracketed = host.startswith("[") and host.endswith("]")
     if ":" in host and not is_bracketed:
         return "an IPv6 address needs brackets"
     if port != ANY_PORT and not (port.isascii() and port.isdecimal() and int(port) < 65536):
         return f"{port!r} is not a valid port"
+
     host = host[1:-1] if is_bracketed else host
     if not host:
         return "it has no host"
@@ -177,11 +188,11 @@ def why_no_host(host: str) -> str:
     return ""
 
 
-def _repaired(place: str) -> str:
+def _repaired(host_and_port: str) -> str:
     """Guess the endpoint that the user meant, to suggest it in an error message."""
-    bare = place.strip("/")
-    host, _, port = bare.rpartition(":")
-    guesses = (bare, f"{bare}:{PORT}", f"[{host}]:{port}", f"[{bare}]:{PORT}")
+    stripped = host_and_port.strip("/")
+    host, _, port = stripped.rpartition(":")
+    guesses = (stripped, f"{stripped}:{PORT}", f"[{host}]:{port}", f"[{stripped}]:{PORT}")
     return next((f"tcp://{guess}" for guess in guesses if not why_no_place(guess)), EXAMPLE)
 
 
@@ -193,7 +204,7 @@ def _at_path(text: str, name: str, path: str) -> Endpoint:
     return Endpoint("", path=path)
 
 
-def _refused(text: object, name: str, why: str, example: str) -> InvalidArgument:
+def _refused(text: object, name: str, reason: str, example: str) -> InvalidArgument:
     return InvalidArgument(
-        f"{name} is {text!r:.80}: {why}", f'give "tcp://HOST:PORT" or "ipc://PATH", such as "{example}"'
+        f"{name} is {text!r:.80}: {reason}", f'give "tcp://HOST:PORT" or "ipc://PATH", such as "{example}"'
     )

@@ -32,15 +32,17 @@ def jsonable(value: Any, warnings: set[str] | None = None) -> Any:
         return jsonable(list_of(value, warnings), warnings)
     if isinstance(value, (str, int)):
         return value
-    found = contents_of(value)
-    if isinstance(found, dict):
-        return {key: jsonable(item, warnings) for key, item in found.items()}
-    if isinstance(found, str):
-        return found
-    kinds = set(map(type, found))
-    if kinds <= _AS_THEY_ARE or (kinds == {float} and math.isfinite(sum(found))):
-        return found
-    return [jsonable(item, warnings) for item in found]
+
+    contents = contents_of(value)
+    if isinstance(contents, dict):
+        return {key: jsonable(item, warnings) for key, item in contents.items()}
+    if isinstance(contents, str):
+        return contents
+
+    item_types = set(map(type, contents))
+    if item_types <= _AS_THEY_ARE or (item_types == {float} and math.isfinite(sum(contents))):
+        return contents
+    return [jsonable(item, warnings) for item in contents]
 
 
 def contents_of(value: Any) -> dict[str, Any] | list[Any] | str:
@@ -52,7 +54,8 @@ def contents_of(value: Any) -> dict[str, Any] | list[Any] | str:
     if kind is list or kind is tuple:
         return [*value]
     if dataclasses.is_dataclass(kind):
-        return {item.name: getattr(value, item.name) for item in dataclasses.fields(value)}
+        return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
+
     if hasattr(kind, "_asdict"):
         value = value._asdict()
     if isinstance(value, Mapping):
@@ -61,6 +64,7 @@ def contents_of(value: Any) -> dict[str, Any] | list[Any] | str:
         return str(value)
     if isinstance(value, (Sequence, Set)):
         return [*value]
+
     if hasattr(kind, "iloc"):
         return _contents_of_pandas(value)
     if hasattr(kind, "tocoo"):
@@ -72,20 +76,21 @@ def contents_of(value: Any) -> dict[str, Any] | list[Any] | str:
 
 def with_string_keys(items: Mapping[Any, Any], name_of: Callable[[Any], str] = str) -> dict[str, Any]:
     """Convert keys to distinct strings. A key that is not a string gets a number if its name is taken: "1 (2)"."""
-    found = {name_of(key): item for key, item in items.items()}
-    if len(found) == len(items):
-        return found
-    taken = set(found)
-    found = {}
-    numbers = dict[str, int]()
+    renamed = {name_of(key): item for key, item in items.items()}
+    if len(renamed) == len(items):
+        return renamed
+
+    used_names = set(renamed)
+    renamed = {}
+    last_numbers = dict[str, int]()
     for key, item in items.items():
         name = base = name_of(key)
-        if name in found or (not isinstance(key, str) and name in items):
-            while name in taken:
-                numbers[base] = numbers.get(base, 1) + 1
-                name = f"{base} ({numbers[base]})"
-        found[name] = item
-    return found
+        if name in renamed or (not isinstance(key, str) and name in items):
+            while name in used_names:
+                last_numbers[base] = last_numbers.get(base, 1) + 1
+                name = f"{base} ({last_numbers[base]})"
+        renamed[name] = item
+    return renamed
 
 
 def list_of(value: Any, warnings: set[str] | None) -> Any:
@@ -96,14 +101,15 @@ def list_of(value: Any, warnings: set[str] | None) -> Any:
         warnings.add(LABELS_DROPPED)
     if hasattr(type(value), "iloc"):
         return value.tolist() if value.dtype.name.startswith("float") else _cells(value)
-    found = (_with_dates(value) if type(value).__module__.startswith("numpy") else value).tolist()
-    return str(found) if type(found) is type(value) else found  # Python has no type for a long double.
+    converted = (_with_dates(value) if type(value).__module__.startswith("numpy") else value).tolist()
+    return str(converted) if type(converted) is type(value) else converted  # Python has no type for a long double.
 
 
 def _with_dates(array: Any) -> Any:
     """Replace the dates that `tolist` would give as integers. They become strings if `datetime` cannot hold them."""
     if array.dtype.kind not in "MV":
         return array
+
     numpy = sys.modules["numpy"]
     array = numpy.asanyarray(array)
     if names := array.dtype.names:
@@ -113,11 +119,11 @@ def _with_dates(array: Any) -> Any:
             array[name] = part
     elif array.dtype.kind == "M" and numpy.datetime_data(array.dtype)[0] in ("ns", "ps", "fs", "as"):
         rounded = array.astype("M8[us]")
-        is_gap = numpy.isnat(numpy.ma.getdata(array))
-        if numpy.all((rounded == array) | is_gap | numpy.ma.getmaskarray(array)):
+        is_missing = numpy.isnat(numpy.ma.getdata(array))
+        if numpy.all((rounded == array) | is_missing | numpy.ma.getmaskarray(array)):
             return rounded
         array = array.astype(str).astype(object)
-        array[is_gap] = None
+        array[is_missing] = None
     return array
 
 
@@ -125,23 +131,27 @@ def _contents_of_pandas(value: Any) -> dict[str, Any]:
     """Return a data frame in the form that pandas calls "tight", or a Series in a similar form."""
     if value.empty and len(value) > EMPTY_ROWS_MAX:
         raise InvalidArgument(f"a data frame without columns has {len(value):,} rows", "read it in Python")
-    found = {"index": _cells(value.index), "index_names": [*value.index.names]}
+
+    fields = {"index": _cells(value.index), "index_names": [*value.index.names]}
     if value.attrs:
-        found["attrs"] = value.attrs
+        fields["attrs"] = value.attrs
     if value.ndim == 1:
-        return found | {"name": value.name, "data": _cells(value)}
+        return fields | {"name": value.name, "data": _cells(value)}
+
     columns = [_cells(column) for _, column in value.items()]
-    rows = [row[1:] for row in zip(found["index"], *columns, strict=True)]
-    return {"columns": _cells(value.columns), "column_names": [*value.columns.names], **found, "data": rows}
+    rows = [row[1:] for row in zip(fields["index"], *columns, strict=True)]
+    return {"columns": _cells(value.columns), "column_names": [*value.columns.names], **fields, "data": rows}
 
 
 def _cells(column: Any) -> list[Any]:
     """Return the values of a pandas column or index, with None for each missing value."""
     if hasattr(type(column), "levels"):
         column = column.set_names([None] * column.nlevels)  # A level's name may be another level's number.
-        levels = [_cells(column.get_level_values(at)) for at in range(column.nlevels)]
+        levels = [_cells(column.get_level_values(level)) for level in range(column.nlevels)]
         return [*zip(*levels, strict=True)] if len(levels) > 1 else levels[0]
-    return [None if is_gap else it for it, is_gap in zip(column.tolist(), column.isna().tolist(), strict=True)]
+    return [
+        None if is_missing else value for value, is_missing in zip(column.tolist(), column.isna().tolist(), strict=True)
+    ]
 
 
 def text_of(body: bytes) -> str:

@@ -46,137 +46,145 @@ _LIKE_PAST: Final = "give for example 2030-01-31T10:00, 10:00 for today, or 15m 
 _LIKE_NEXT: Final = "give for example 2030-01-31T08:00, 08:00 for the next one, or +15m for in 15 minutes"
 
 
-def past_moment(written: str, now: datetime, what: str = "") -> datetime:
+def past_moment(written: str, now: datetime, name: str = "") -> datetime:
     """Parse a time in the past. "15m" means 15 minutes ago, "18:00" means today, and 0 means the earliest time.
 
     `now` is the current time in the user's time zone, or in local time if it is naive. Raises InvalidArgument for an
-    invalid string. `what` is the argument's name for the error message.
+    invalid string. `name` is the argument's name for the error message.
     """
-    return _moment(written, now, what, is_past=True)
+    return _moment(written, now, name, is_past=True)
 
 
-def next_moment(written: str, now: datetime, what: str = "", by_program: bool = False) -> datetime:
+def next_moment(written: str, now: datetime, name: str = "", by_program: bool = False) -> datetime:
     """Parse a time in the future. "18:00" means the next 18:00, today or tomorrow.
 
-    `now` and `what` are as in `past_moment`. Set `by_program` if a program wrote the string and cannot be asked to
+    `now` and `name` are as in `past_moment`. Set `by_program` if a program wrote the string and cannot be asked to
     clarify it. A local time that occurs twice because clocks are set back then means the first occurrence.
     """
-    return _moment(written, now, what, is_past=False, by_program=by_program)
+    return _moment(written, now, name, is_past=False, by_program=by_program)
 
 
-def offset_or_moment(written: str, now: datetime, what: str = "") -> int | datetime:
+def offset_or_moment(written: str, now: datetime, name: str = "") -> int | datetime:
     """Parse a position in a topic. A plain number is an offset, and anything else is a time in the past."""
     offset = plain(written)
-    return int(offset) if offset.isdecimal() else past_moment(written, now, what)
+    return int(offset) if offset.isdecimal() else past_moment(written, now, name)
 
 
 def distance_of(written: str) -> timedelta | None:
     """Return the offset from now for a relative time such as "now" or "+15m", or None for any other string."""
     text = plain(written)
-    found = _FROM_NOW.fullmatch(text)
+    match = _FROM_NOW.fullmatch(text)
     if text.lower() == "now":
         return timedelta()
-    if found is None or not found["ahead"] or found["back"] or found["ago"]:
+    if match is None or not match["ahead"] or match["back"] or match["ago"]:
         return None
     try:
-        return timedelta(milliseconds=read_duration(found["duration"]))
+        return timedelta(milliseconds=read_duration(match["duration"]))
     except ValueError:
         return None
 
 
-def _moment(written: str, now: datetime, what: str, is_past: bool, by_program: bool = False) -> datetime:
+def _moment(written: str, now: datetime, name: str, is_past: bool, by_program: bool = False) -> datetime:
     text = plain(written)
     try:
         if _NUMBER.fullmatch(text):
             return _since_1970(text, is_past)
         if text.lower() == "now":
             return now
-        if found := _TIME_OF_DAY.fullmatch(text):
-            at = _at_time_of_day(found, now, is_past)
-        elif found := _DATE.fullmatch(text):
-            at = _at_date(found, now)
-        elif found := _TIME_ON_DATE.fullmatch(text):
-            at = _at_time_on_date(found, now)
-        elif found := _FROM_NOW.fullmatch(text):
-            return _from_now(found, now, is_past)
+
+        if match := _TIME_OF_DAY.fullmatch(text):
+            moment = _at_time_of_day(match, now, is_past)
+        elif match := _DATE.fullmatch(text):
+            moment = _at_date(match, now)
+        elif match := _TIME_ON_DATE.fullmatch(text):
+            moment = _at_time_on_date(match, now)
+        elif match := _FROM_NOW.fullmatch(text):
+            return _from_now(match, now, is_past)
         else:
             raise ValueError(_why_no_time(text))
-        if not by_program and at.replace(fold=0).timestamp() != at.replace(fold=1).timestamp():
+
+        if not by_program and moment.replace(fold=0).timestamp() != moment.replace(fold=1).timestamp():
             raise ValueError("clocks are changed then; add the time zone, such as +01:00")
-        return at
+        return moment
     except (ValueError, OverflowError, OSError) as error:
-        why = "" if str(error).startswith("Invalid isoformat") else str(error)
-        raise refusal(written, what, "time", why, _LIKE_PAST if is_past else _LIKE_NEXT) from None
+        reason = "" if str(error).startswith("Invalid isoformat") else str(error)
+        raise refusal(written, name, "time", reason, _LIKE_PAST if is_past else _LIKE_NEXT) from None
 
 
 def _why_no_time(text: str) -> str:
     if text.lower() in DAYS:
         return f"write {text} 08:00, with the time of day"
-    if found := _DAY_FIRST.fullmatch(text):
-        return f"write {found[3]}-{int(found[2]):02}-{int(found[1]):02}{found[4]}"
+    if match := _DAY_FIRST.fullmatch(text):
+        return f"write {match[3]}-{int(match[2]):02}-{int(match[1]):02}{match[4]}"
     return "write the time zone as Z or +01:00" if _NAMED_ZONE.fullmatch(text) else ""
 
 
 def _since_1970(text: str, is_past: bool) -> datetime:
     number = float(text)
-    meant = ""
-    for form, right in _MEANT.items():
+    suggestion = ""
+    for typed_format, suggested_format in _MEANT.items():
         try:
-            at = datetime.strptime(text, form)
+            moment = datetime.strptime(text, typed_format)
         except ValueError:
             continue
-        if at.strftime(form) == text and ("%Y" not in form or at.year >= 1970):
-            meant = f"{meant} or {at.strftime(right)}" if meant else f"write {at.strftime(right)}"
+        if moment.strftime(typed_format) == text and ("%Y" not in typed_format or moment.year >= 1970):
+            suggestion = (
+                f"{suggestion} or {moment.strftime(suggested_format)}"
+                if suggestion
+                else f"write {moment.strftime(suggested_format)}"
+            )
+
     if (number == 0 and is_past) or (
-        MOMENT_SECONDS.start <= number < MOMENT_SECONDS.stop and (number < _COMMON_SECONDS or not meant)
+        MOMENT_SECONDS.start <= number < MOMENT_SECONDS.stop and (number < _COMMON_SECONDS or not suggestion)
     ):
         return datetime.fromtimestamp(number, UTC)
     if MOMENT_MS.start <= number < MOMENT_MS.stop:
         return datetime.fromtimestamp(number / 1000, UTC)
-    raise ValueError(meant or "a number means seconds since 1970, and must be at least 100000000")
+    raise ValueError(suggestion or "a number means seconds since 1970, and must be at least 100000000")
 
 
-def _at_time_of_day(found: re.Match[str], now: datetime, is_past: bool) -> datetime:
-    here = now if found["zone"] is None else now.astimezone(_zone(found["zone"]))
-    hour, minute, second = _clock(found)
-    at = here.replace(hour=hour, minute=minute, second=second, microsecond=0, fold=0)
-    if found["day"]:
-        at += timedelta(days=DAYS[found["day"].lower()])
-        if at < here and not is_past:
+def _at_time_of_day(match: re.Match[str], now: datetime, is_past: bool) -> datetime:
+    zoned_now = now if match["zone"] is None else now.astimezone(_zone(match["zone"]))
+    hour, minute, second = _clock(match)
+    moment = zoned_now.replace(hour=hour, minute=minute, second=second, microsecond=0, fold=0)
+
+    if match["day"]:
+        moment += timedelta(days=DAYS[match["day"].lower()])
+        if moment < zoned_now and not is_past:
             raise ValueError("it is in the past")
-    elif is_past and at > here:
-        raise ValueError(f"that is later today; write yesterday {at:%H:%M}, or today {at:%H:%M}")
-    elif not is_past and at <= here:
-        at += timedelta(days=1)
-    return at
+    elif is_past and moment > zoned_now:
+        raise ValueError(f"that is later today; write yesterday {moment:%H:%M}, or today {moment:%H:%M}")
+    elif not is_past and moment <= zoned_now:
+        moment += timedelta(days=1)
+    return moment
 
 
-def _clock(found: re.Match[str]) -> tuple[int, int, int]:
+def _clock(match: re.Match[str]) -> tuple[int, int, int]:
     """Return the (hour, minute, second) of a matched time of day."""
-    hour = int(found["hour"])
-    half = (found["half"] or "").lower()
-    if half:
+    hour = int(match["hour"])
+    am_pm = (match["half"] or "").lower()
+    if am_pm:
         if not 1 <= hour <= 12:
             raise ValueError("hours go from 1 to 12 with am and pm")
-        hour = hour % 12 + 12 * (half == "p")
-    elif found["minute"] is None:
+        hour = hour % 12 + 12 * (am_pm == "p")
+    elif match["minute"] is None:
         raise ValueError(f"write {hour:02}:00")
-    return hour, int(found["minute"] or 0), int(found["second"] or 0)
+    return hour, int(match["minute"] or 0), int(match["second"] or 0)
 
 
-def _at_time_on_date(found: re.Match[str], now: datetime) -> datetime:
+def _at_time_on_date(match: re.Match[str], now: datetime) -> datetime:
     """Parse a date and time that is not strict ISO 8601, such as "2030-1-31 8:00" or "2030-01-31 at 6pm"."""
-    year = int(found["year"])
-    month = int(found["month"])
-    day = int(found["date"])
-    hour, minute, second = (0, 0, 0) if found["hour"] is None else _clock(found)
-    zone = _zone(found["zone"]) if found["zone"] else now.tzinfo
+    year = int(match["year"])
+    month = int(match["month"])
+    day = int(match["date"])
+    hour, minute, second = (0, 0, 0) if match["hour"] is None else _clock(match)
+    zone = _zone(match["zone"]) if match["zone"] else now.tzinfo
     return datetime(year, month, day, hour, minute, second, tzinfo=zone)
 
 
-def _at_date(found: re.Match[str], now: datetime) -> datetime:
-    at = datetime.fromisoformat(f"{found['date']}T{found['time'] or '00:00'}".upper())
-    return at.replace(tzinfo=_zone(found["zone"]) if found["zone"] else now.tzinfo)
+def _at_date(match: re.Match[str], now: datetime) -> datetime:
+    moment = datetime.fromisoformat(f"{match['date']}T{match['time'] or '00:00'}".upper())
+    return moment.replace(tzinfo=_zone(match["zone"]) if match["zone"] else now.tzinfo)
 
 
 def _zone(text: str) -> tzinfo:
@@ -186,17 +194,19 @@ def _zone(text: str) -> tzinfo:
     return timezone(-offset if text[0] == "-" else offset)
 
 
-def _from_now(found: re.Match[str], now: datetime, is_past: bool) -> datetime:
-    distance = timedelta(milliseconds=read_duration(found["duration"]))
-    is_back = bool(found["back"] or found["ago"])
-    if is_back and found["ahead"]:
+def _from_now(match: re.Match[str], now: datetime, is_past: bool) -> datetime:
+    distance = timedelta(milliseconds=read_duration(match["duration"]))
+    is_back = bool(match["back"] or match["ago"])
+    if is_back and match["ahead"]:
         raise ValueError("it points in both directions")
+
     if is_past:
-        if found["ahead"]:
+        if match["ahead"]:
             raise ValueError("it is in the future")
         return now.astimezone(UTC) - distance
+
     if is_back:
         raise ValueError("it is in the past")
-    if not found["ahead"]:
-        raise ValueError(f"this is a duration; write +{found['duration']} for that long from now")
+    if not match["ahead"]:
+        raise ValueError(f"this is a duration; write +{match['duration']} for that long from now")
     return now.astimezone(UTC) + distance

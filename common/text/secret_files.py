@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 
-def mode_if_open(found: os.stat_result) -> str | None:
+def mode_if_open(status: os.stat_result) -> str | None:
     """Return the file's octal mode if users other than its owner can access it, or None if it is private.
 
     A file that root owns may be readable by its group, because that is how Kubernetes mounts secrets (`fsGroup`) for a
@@ -14,5 +14,5 @@ def mode_if_open(found: os.stat_result) -> str | None:
     """
     if not hasattr(os, "getuid"):
         return None
-    refused = 0o037 if found.st_uid == 0 else 0o077
-    return f"{found.st_mode & 0o777:04o}" if found.st_mode & refused else None
+    forbidden_bits = 0o037 if status.st_uid == 0 else 0o077
+    return f"{status.st_mode & 0o777:04o}" if status.st_mode & forbidden_bits else None

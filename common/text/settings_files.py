@@ -18,17 +18,18 @@ def parse_toml(text: str) -> dict[str, Any]:
     """Parse TOML. Raises ValueError if it is invalid, or nested too deeply to be shown in an error message."""
     import tomllib  # Imported late, because most commands find no settings file.
 
-    too_deep = ValueError("its values are nested too deeply")
+    depth_error = ValueError("its values are nested too deeply")
     try:
         tables = tomllib.loads(text)
     except RecursionError:
-        raise too_deep from None
+        raise depth_error from None
+
     level: list[Any] = [tables]
     for _ in range(DEPTH_MAX):
-        inner = (each.values() if isinstance(each, dict) else each for each in level)
-        level = [value for values in inner for value in values if isinstance(value, (dict, list))]
+        children = (container.values() if isinstance(container, dict) else container for container in level)
+        level = [value for values in children for value in values if isinstance(value, (dict, list))]
     if level:
-        raise too_deep
+        raise depth_error
     return tables
 
 
@@ -40,6 +41,7 @@ def expand_home(path: str, key: str, *bases: Path) -> str:
     """
     if not path.startswith("~"):
         return path
+
     expanded = os.path.expanduser(path)
     for base in bases:
         if _holds_data(literal := (base / path).absolute()):
@@ -50,6 +52,7 @@ def expand_home(path: str, key: str, *bases: Path) -> str:
                     *(key, path, literal, expanded),
                 )
             return str(literal)
+
     if expanded == path:
         raise InvalidArgument(
             f"{key} is {path!r}, but the home directory {path.partition('/')[0]} is unknown",

@@ -40,10 +40,10 @@ class SshAddress(NamedTuple):
     def __str__(self) -> str:
         user = f"{self.user}@" if self.user else ""
         port = f":{self.port}" if self.port else ""
-        folder = f"/{HOME}/{self.folder}" if self.folder and not self.folder.startswith("/") else self.folder
-        given = [f"{name}={quote(value, '/~')}" for name in OPTIONS if (value := getattr(self, name))]
+        path = f"/{HOME}/{self.folder}" if self.folder and not self.folder.startswith("/") else self.folder
+        query_parts = [f"{name}={quote(value, '/~')}" for name in OPTIONS if (value := getattr(self, name))]
         host = f"[{self.host}]" if ":" in self.host else self.host
-        return f"{SSH}{user}{host}{port}{quote(folder, '/~')}{'?' if given else ''}{'&'.join(given)}"
+        return f"{SSH}{user}{host}{port}{quote(path, '/~')}{'?' if query_parts else ''}{'&'.join(query_parts)}"
 
 
 def is_ssh(text: object) -> bool:
@@ -60,16 +60,18 @@ def to_reach(text: object, name: str = "endpoint") -> str:
 
 def read_ssh(text: str, name: str = "endpoint") -> SshAddress:
     """Parse an ssh:// address. Raises InvalidArgument if it is invalid."""
-    way, _, query = text.strip()[len(SSH) :].partition("?")
-    place, slash, path = way.partition("/")
-    user, _, machine = place.rpartition("@")
+    location, _, query = text.strip()[len(SSH) :].partition("?")
+    authority, slash, path = location.partition("/")
+    user, _, machine = authority.rpartition("@")
     if ":" in user:  # The address contains a password, so do not quote it in the error.
         raise InvalidArgument(f"{name}: it has a password in it", f'ssh asks for it: give "{SSH_EXAMPLE}"')
+
     host, port = _host_and_port(machine)
-    folder = unquote(path).rstrip("/")
-    options = (each.partition("=") for each in query.split("&") if each)
-    given = {key: unquote(value) for key, _, value in options}
-    if why := (
+    directory = unquote(path).rstrip("/")
+    pairs = (pair.partition("=") for pair in query.split("&") if pair)
+    query_options = {key: unquote(value) for key, _, value in pairs}
+
+    if reason := (
         ("" if host else "it has no host")
         or why_no_host(host)
         or (f"{host!r} is not a host that you can log in to" if host in ANY_HOSTS else "")
@@ -79,15 +81,19 @@ def read_ssh(text: str, name: str = "endpoint") -> SshAddress:
             else ""
         )
         or (f"{user!r} is not a valid user name" if user and not USER.fullmatch(user) else "")
-        or next((f"it has the unknown option {each!r}" for each in given if each not in OPTIONS), "")
-        or next((f"{each!r} has a control character" for each in (folder, *given.values()) if _is_odd(each)), "")
+        or next((f"it has the unknown option {option!r}" for option in query_options if option not in OPTIONS), "")
+        or next(
+            (f"{value!r} has a control character" for value in (directory, *query_options.values()) if _is_odd(value)),
+            "",
+        )
     ):
-        raise InvalidArgument(f"{name} is {text!r:.80}: {why}", f'{FORM}, such as "{SSH_EXAMPLE}"')
-    if folder == HOME or folder.startswith(f"{HOME}/"):
-        folder = folder[2:] or "."
-    elif folder:
-        folder = slash + folder
-    return SshAddress(host, user, port, folder, **given)
+        raise InvalidArgument(f"{name} is {text!r:.80}: {reason}", f'{FORM}, such as "{SSH_EXAMPLE}"')
+
+    if directory == HOME or directory.startswith(f"{HOME}/"):
+        directory = directory[2:] or "."
+    elif directory:
+        directory = slash + directory
+    return SshAddress(host, user, port, directory, **query_options)
 
 
 def _host_and_port(machine: str) -> tuple[str, str]:

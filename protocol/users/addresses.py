@@ -129,17 +129,20 @@ def _unpack(text: str, prefix: str, kind: str, count: int) -> list[Any]:
     text = text.strip() if isinstance(text, str) else ""
     if not text.startswith(prefix):
         raise InvalidArgument(f"this is no {kind}", f"give the whole string, which starts with {prefix}")
+
     digits = text.removeprefix(prefix)
     try:
         data = urlsafe_b64decode(digits + "=" * (-len(digits) % 4))
     except (binascii.Error, ValueError):
         data = b""
+
     packed = data[:-CRC_BYTES]
     crc = data[-CRC_BYTES:]
     # b64decode ignores invalid characters and the unused bits of the last digit, so require an exact round trip.
     is_exact = urlsafe_b64encode(data).rstrip(b"=").decode() == digits
     if not packed or not is_exact or zlib.crc32(packed).to_bytes(CRC_BYTES) != crc:
         raise InvalidArgument(f"this {kind} is damaged: its checksum is wrong", "copy the whole string again")
+
     try:
         fields = msgpack.unpackb(packed)
     except Exception as error:  # msgpack raises a dozen exception types.

@@ -50,9 +50,9 @@ def fingerprint(public: bytes) -> str:
 
 def kept(args: Mapping[str, Any]) -> dict[str, Any]:
     """Return a request's arguments as an audit record stores them: as shortened JSON values, without binary data."""
-    found = {name: _shortened(value) for name, value in args.items() if type(value) is not bytes}
-    text = json.dumps(found)
-    return found if len(text) <= ARGS_MAX else {"shortened": text[:ARGS_MAX]}
+    short_args = {name: _shortened(value) for name, value in args.items() if type(value) is not bytes}
+    text = json.dumps(short_args)
+    return short_args if len(text) <= ARGS_MAX else {"shortened": text[:ARGS_MAX]}
 
 
 def _shortened(value: Any) -> Any:
@@ -61,10 +61,10 @@ def _shortened(value: Any) -> Any:
     if isinstance(value, bytes):
         return f"{len(value)} bytes"
     if isinstance(value, (list, tuple)):
-        more = [f"and {len(value) - ITEMS_MAX} more"] if len(value) > ITEMS_MAX else []
-        return [*map(_shortened, value[:ITEMS_MAX]), *more]
+        overflow_note = [f"and {len(value) - ITEMS_MAX} more"] if len(value) > ITEMS_MAX else []
+        return [*map(_shortened, value[:ITEMS_MAX]), *overflow_note]
     if isinstance(value, Mapping):
-        return {str(name): _shortened(each) for name, each in value.items()}
+        return {str(name): _shortened(item) for name, item in value.items()}
     text = str(value)
     return text if len(text) <= TEXT_MAX else f"{text[:TEXT_MAX]}..."
 
@@ -128,32 +128,34 @@ class Verifier:
         self._count = 0
 
     def add(self, line: str) -> None:
-        number, previous = _links_of(line)
-        hash = hash_of(line)
+        number, previous_hash = _links_of(line)
+        line_hash = hash_of(line)
         self._count += 1
+
         if self._last is not None:
-            last = self._last
+            last_number = self._last
         elif number is None:
-            last = 0
+            last_number = 0
         else:
-            last = number - 1
-        self._hashes[hash] = last + 1 if number is None else number
-        self._first = self._first or last + 1
-        if number is None or (number != last + 1 and previous == self._newest):
+            last_number = number - 1
+        self._hashes[line_hash] = last_number + 1 if number is None else number
+        self._first = self._first or last_number + 1
+
+        if number is None or (number != last_number + 1 and previous_hash == self._newest):
             self._settle_doubt()
-            self._fault(last + 1, "was changed")
-            self._last = last + 1
+            self._fault(last_number + 1, "was changed")
+            self._last = last_number + 1
             self._newest = ""
-        elif number <= last:
-            self._misplaced(number, last)
+        elif number <= last_number:
+            self._misplaced(number, last_number)
         else:
-            if number == last + 1:
-                self._compare(last, previous)
+            if number == last_number + 1:
+                self._compare(last_number, previous_hash)
             else:
                 self._settle_doubt()
-                self._missing.append((last + 1, number - 1))
+                self._missing.append((last_number + 1, number - 1))
             self._last = number
-            self._newest = hash
+            self._newest = line_hash
 
     def end(self, newest: str = "", expected: Iterable[str] = ()) -> Report:
         """Finish the verification and return the report.
@@ -164,49 +166,54 @@ class Verifier:
         self._settle_doubt()
         for first, last in self._missing:
             self._fault(first, "is missing" if first == last else f"is missing, and all others up to {last}")
+
         faults = sorted(self._faults)
         if newest and newest != self._newest:
             faults.append(
                 Fault(self._last, "is not the newest that was written: it was changed, or others are missing")
             )
+
         proven = 0
-        for hash in expected:
-            number = self._hashes.get(hash.lower())
+        for expected_hash in expected:
+            number = self._hashes.get(expected_hash.lower())
             if number is None:
-                faults.append(Fault(None, f"no record has the hash {hash}: it was changed, or was too old to be kept"))
+                faults.append(
+                    Fault(None, f"no record has the hash {expected_hash}: it was changed, or was too old to be kept")
+                )
             proven = max(proven, number or 0)
+
         last = self._last if self._count and self._last is not None else 0
         return Report(self._count, self._newest, faults, self._first, last, proven)
 
-    def _compare(self, last: int, previous: str | None) -> None:
-        """Check that a record's `previous` hash matches the record before it, whose number is `last`.
+    def _compare(self, last_number: int, previous_hash: str | None) -> None:
+        """Check that a record's `previous_hash` hash matches the record before it, whose number is `last_number`.
 
         After a mismatch, it takes the next record to tell which of the two records was changed.
         """
-        fits = self._newest in ("", previous)
-        if self._doubtful and not fits:
-            self._fault(last, "was changed")
+        is_match = self._newest in ("", previous_hash)
+        if self._doubtful and not is_match:
+            self._fault(last_number, "was changed")
             self._doubtful = False
         else:
             self._settle_doubt()
-            self._doubtful = not fits
+            self._doubtful = not is_match
 
     def _settle_doubt(self) -> None:
         if self._doubtful and self._last is not None:
             self._fault(self._last - 1, "was changed")
         self._doubtful = False
 
-    def _misplaced(self, number: int, last: int) -> None:
-        for at, (first, end) in enumerate(self._missing):
+    def _misplaced(self, number: int, last_number: int) -> None:
+        for index, (first, end) in enumerate(self._missing):
             if first <= number <= end:
-                rest = [(first, number - 1), (number + 1, end)]
-                self._missing[at : at + 1] = [gap for gap in rest if gap[0] <= gap[1]]
-                self._fault(number, f"is in the wrong place: behind record {last}")
+                remaining_gaps = [(first, number - 1), (number + 1, end)]
+                self._missing[index : index + 1] = [gap for gap in remaining_gaps if gap[0] <= gap[1]]
+                self._fault(number, f"is in the wrong place: behind record {last_number}")
                 return
-        self._fault(number, f"is there again behind record {last}")
+        self._fault(number, f"is there again behind record {last_number}")
 
-    def _fault(self, number: int, why: str) -> None:
-        self._faults.append(Fault(number, why))
+    def _fault(self, number: int, reason: str) -> None:
+        self._faults.append(Fault(number, reason))
 
 
 def _links_of(line: str) -> tuple[int | None, str | None]:
