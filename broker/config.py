@@ -249,13 +249,13 @@ def reloadable(old: Config, new: Config) -> tuple[list[str], list[str]]:
 
     The settings in the first list can be applied immediately, and those in the second need a restart.
     """
-    applied: list[str] = []
+    reloadable: list[str] = []
     restart: list[str] = []
     for section in dataclasses.fields(Config):
-        before = getattr(old, section.name)
-        after = getattr(new, section.name)
-        for item in dataclasses.fields(before):
-            if getattr(before, item.name) != getattr(after, item.name):
-                keys = applied if item.metadata.get("reloadable") else restart
-                keys.append(f"{section.name}.{item.metadata.get('key') or item.name}")
-    return applied, restart
+        old_section = getattr(old, section.name)
+        new_section = getattr(new, section.name)
+        for setting in dataclasses.fields(old_section):
+            if getattr(old_section, setting.name) != getattr(new_section, setting.name):
+                keys = reloadable if setting.metadata.get("reloadable") else restart
+                keys.append(f"{section.name}.{setting.metadata.get('key') or setting.name}")
+    return reloadable, restart

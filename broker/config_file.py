@@ -59,7 +59,7 @@ def parse(text: str, source: str) -> Config:
         raise InvalidArgument(
             f"{source}: this is not valid TOML: {error}",
             "a key or a section appears twice: delete one of them"
-            if any(words in str(error) for words in ("Cannot overwrite", "Cannot declare", "Cannot mutate"))
+            if any(phrase in str(error) for phrase in ("Cannot overwrite", "Cannot declare", "Cannot mutate"))
             else "put strings in quotation marks; `penstock init` writes an example of a daemon.toml",
         ) from error
     try:
@@ -79,6 +79,7 @@ def override(
         node = replace(node, listen=values.endpoints(list(listen), "listen"))
     if advertise is not None:
         node = replace(node, advertise=values.endpoint(advertise, "advertise"))
+
     config = replace(config, node=node)
     if not config.cluster.peers and os.path.exists(file := Path(node.data, CLUSTER_FILE)):
         return with_cluster(config, load(file))
@@ -88,21 +89,30 @@ def override(
 
 def with_cluster(config: Config, generated: Config) -> Config:
     """Add the contents of CLUSTER_FILE to the user's configuration. Raises InvalidArgument if they contradict it."""
-    given = config.cluster
-    (own,) = generated.node.listen
+    user_cluster = config.cluster
+    (generated_endpoint,) = generated.node.listen
     listen = config.node.listen
-    if not _listens_everywhere(listen, own):
-        listen = own, *(other for other in listen if other.rpartition(":")[2] != own.rpartition(":")[2])
-    sizes = [
-        it for it in ("map_size_bytes", "max_message_bytes") if getattr(config.storage, it) == getattr(Storage(), it)
+    if not _listens_everywhere(listen, generated_endpoint):
+        listen = (
+            generated_endpoint,
+            *(endpoint for endpoint in listen if endpoint.rpartition(":")[2] != generated_endpoint.rpartition(":")[2]),
+        )
+
+    default_sizes = [
+        name
+        for name in ("map_size_bytes", "max_message_bytes")
+        if getattr(config.storage, name) == getattr(Storage(), name)
     ]
     config = replace(
         config,
         node=replace(config.node, id=generated.node.id, listen=listen),
         cluster=replace(
-            generated.cluster, election_ms=given.election_ms, heartbeat_ms=given.heartbeat_ms, is_generated=True
+            generated.cluster,
+            election_ms=user_cluster.election_ms,
+            heartbeat_ms=user_cluster.heartbeat_ms,
+            is_generated=True,
         ),
-        storage=replace(config.storage, **{name: getattr(generated.storage, name) for name in sizes}),
+        storage=replace(config.storage, **{name: getattr(generated.storage, name) for name in default_sizes}),
         security=replace(config.security, curve=True, auth=True),
     )
     _check(config)
@@ -119,6 +129,7 @@ def _config(tables: Mapping[str, Any]) -> Config:
         if not isinstance(table, dict):
             header = f"{name}.NAME" if name in ("queues", "topics", "notify") else name
             raise values.refuse(name, table, f"write [{header}] and its keys below it")
+
     config = Config(
         node=_section(Node(), "node", tables.get("node", {})),
         cluster=_cluster(tables.get("cluster", {})),
@@ -128,11 +139,13 @@ def _config(tables: Mapping[str, Any]) -> Config:
         compute=_compute(tables.get("compute", {})),
         notify=Notify(tuple(_destination(*item) for item in tables.get("notify", {}).items())),
     )
+
     if "queues" in tables or "topics" in tables:
         from .config_queues import read_declared  # Imported late to keep startup fast.
 
         queues, topics = read_declared(tables)
         config = replace(config, queues=queues, topics=topics)
+
     config = _with_own_endpoints(config, tables)
     _check(config)
     return config
@@ -144,15 +157,18 @@ def _with_home(config: Config, directory: Path) -> Config:
     key_file = expand_home(config.security.key_file, "security.key_file", directory)
     destinations = tuple(
         replace(
-            each,
-            password_file=expand_home(each.password_file, f"notify.{each.name}.password_file", directory),
-            ca_file=expand_home(each.ca_file, f"notify.{each.name}.ca_file", directory),
+            destination,
+            password_file=expand_home(destination.password_file, f"notify.{destination.name}.password_file", directory),
+            ca_file=expand_home(destination.ca_file, f"notify.{destination.name}.ca_file", directory),
             command=(
-                *(expand_home(word, f"notify.{each.name}.command", directory) for word in each.command[:1]),
-                *each.command[1:],
+                *(
+                    expand_home(word, f"notify.{destination.name}.command", directory)
+                    for word in destination.command[:1]
+                ),
+                *destination.command[1:],
             ),
         )
-        for each in config.notify.destinations
+        for destination in config.notify.destinations
     )
     node = replace(config.node, data=data)
     security = replace(config.security, key_file=key_file)
@@ -164,13 +180,13 @@ def _with_own_endpoints(config: Config, tables: Mapping[str, Any]) -> Config:
 
     This lets all nodes use the same list of peers.
     """
-    mine = next((peer for peer in config.cluster.peers if peer.id == config.node.id), None)
-    if mine is None:
+    local_peer = next((peer for peer in config.cluster.peers if peer.id == config.node.id), None)
+    if local_peer is None:
         return config
-    given = tables.get("cluster", {})
-    own = {key: getattr(mine, key) for key in ("listen", "publish") if key not in given}
-    node = config.node if "listen" in tables.get("node", {}) else replace(config.node, listen=(mine.client,))
-    return replace(config, node=node, cluster=replace(config.cluster, **own))
+    cluster_table = tables.get("cluster", {})
+    endpoints = {key: getattr(local_peer, key) for key in ("listen", "publish") if key not in cluster_table}
+    node = config.node if "listen" in tables.get("node", {}) else replace(config.node, listen=(local_peer.client,))
+    return replace(config, node=node, cluster=replace(config.cluster, **endpoints))
 
 
 def _cluster(table: Mapping[str, Any]) -> Cluster:
@@ -179,6 +195,7 @@ def _cluster(table: Mapping[str, Any]) -> Cluster:
     if not isinstance(rows, list) or not all(isinstance(row, dict) for row in rows):
         raise values.refuse("cluster.peer", rows, "write [[cluster.peer]] and its keys below it")
     cluster = _section(Cluster(), "cluster", {key: value for key, value in table.items() if key != "peer"})
+
     peers: list[Peer] = []
     for number, row in enumerate(rows, 1):
         name = f"cluster.peer (number {number})"
@@ -196,38 +213,38 @@ def _cluster(table: Mapping[str, Any]) -> Cluster:
 
 
 def _check_endpoints(peer: Peer, others: list[Peer], name: str) -> None:
-    taken = {endpoint for other in others for endpoint in (other.client, other.listen, other.publish)}
+    used_endpoints = {endpoint for other in others for endpoint in (other.client, other.listen, other.publish)}
     for key in ("client", "listen", "publish"):
         endpoint = getattr(peer, key)
         if values.ANY_HOST.match(endpoint):
             raise values.refuse(f"{name}.{key}", endpoint, "give the address or the name of the host")
         if endpoint.endswith(":*"):
             raise values.refuse(f"{name}.{key}", endpoint, "give the port: the other nodes have to know it")
-        if endpoint in taken:
+        if endpoint in used_endpoints:
             raise values.refuse(
                 f"{name}.{key}", endpoint, "use a different endpoint: the list of peers already has this one"
             )
-        taken.add(endpoint)
+        used_endpoints.add(endpoint)
 
 
 def _section(defaults: Section, name: str, table: Mapping[str, Any]) -> Section:
-    named = [item for item in dataclasses.fields(defaults) if "read" in item.metadata]  # type: ignore[arg-type]
-    fields = {item.metadata["key"] or item.name: item for item in named}
-    given: dict[str, Any] = {}
+    settings = [setting for setting in dataclasses.fields(defaults) if "read" in setting.metadata]  # type: ignore[arg-type]
+    fields = {setting.metadata["key"] or setting.name: setting for setting in settings}
+    parsed: dict[str, Any] = {}
     for key, value in table.items():
         if key not in fields:
             raise _unknown(key, list(fields), name)
-        given[fields[key].name] = fields[key].metadata["read"](value, f"{name}.{key}")
-    return replace(defaults, **given)  # type: ignore[type-var]
+        parsed[fields[key].name] = fields[key].metadata["read"](value, f"{name}.{key}")
+    return replace(defaults, **parsed)  # type: ignore[type-var]
 
 
-def _unknown(key: str, known: list[str], section: str) -> InvalidArgument:
+def _unknown(key: str, valid_names: list[str], section: str) -> InvalidArgument:
     path = f"{section}.{key}" if section else f"[{key}]"
     from difflib import get_close_matches  # Imported late to keep startup fast.
 
-    close = get_close_matches(key, known, 1)
-    right = f"did you mean {close[0]}?" if close else "the valid names are " + ", ".join(known)
-    return InvalidArgument(f"{path}: unknown {'key' if section else 'section'}", right)
+    matches = get_close_matches(key, valid_names, 1)
+    hint = f"did you mean {matches[0]}?" if matches else "the valid names are " + ", ".join(valid_names)
+    return InvalidArgument(f"{path}: unknown {'key' if section else 'section'}", hint)
 
 
 def _compute(table: Mapping[str, Any]) -> Compute:
@@ -235,16 +252,17 @@ def _compute(table: Mapping[str, Any]) -> Compute:
 
     [compute] itself defines the first pool if it has tasks, or allows functions or commands.
     """
-    more = table.get("pool", [])
-    if not isinstance(more, list) or not all(isinstance(item, dict) for item in more):
-        raise values.refuse("compute.pool", more, "write [[compute.pool]] and its keys below it")
-    first = _section(Pool(), "compute", {key: value for key, value in table.items() if key != "pool"})
-    if first.queue and not first.runs_jobs:
+    pool_tables = table.get("pool", [])
+    if not isinstance(pool_tables, list) or not all(isinstance(pool_table, dict) for pool_table in pool_tables):
+        raise values.refuse("compute.pool", pool_tables, "write [[compute.pool]] and its keys below it")
+    first_pool = _section(Pool(), "compute", {key: value for key, value in table.items() if key != "pool"})
+    if first_pool.queue and not first_pool.runs_jobs:
         raise InvalidArgument("compute.queue needs compute.tasks", "say which modules have the tasks of this queue")
-    pools = [first] if first.runs_jobs else []
-    defaults = replace(first, queue=(), tasks=(), allow=(), allow_commands=False)
-    for number, item in enumerate(more, 1):
-        pool = _section(defaults, f"compute.pool (number {number})", item)
+
+    pools = [first_pool] if first_pool.runs_jobs else []
+    defaults = replace(first_pool, queue=(), tasks=(), allow=(), allow_commands=False)
+    for number, pool_table in enumerate(pool_tables, 1):
+        pool = _section(defaults, f"compute.pool (number {number})", pool_table)
         if not pool.runs_jobs:
             raise InvalidArgument(f"compute.pool (number {number}) has no tasks", 'give tasks = ["module", ...]')
         pools.append(pool)
@@ -258,16 +276,17 @@ def _destination(name: str, table: Any) -> Destination:
         raise InvalidArgument(
             f"{section} is not a section", 'write [notify.me], and email = "you@example.org" below it'
         )
-    found = _section(Destination(Name().pack(name, "the name of a destination")), section, table)
-    if sum(map(bool, (found.email, found.webhook, found.command))) != 1:
+
+    destination = _section(Destination(Name().pack(name, "the name of a destination")), section, table)
+    if sum(map(bool, (destination.email, destination.webhook, destination.command))) != 1:
         raise InvalidArgument(f"[{section}] needs exactly one of email, webhook and command", "use a section for each")
-    if found.ca_file and not (found.email or found.webhook.startswith("https:")):
+    if destination.ca_file and not (destination.email or destination.webhook.startswith("https:")):
         raise InvalidArgument(f"{section}.ca_file is only for e-mail and for webhooks with https", "leave it out")
-    if not found.email and (others := sorted(table.keys() - {"webhook", "command", "ca_file"})):
-        raise InvalidArgument(f"{section}.{others[0]} is only for e-mail", "leave it out")
-    if bool(found.user) != bool(found.password_file):
+    if not destination.email and (mail_keys := sorted(table.keys() - {"webhook", "command", "ca_file"})):
+        raise InvalidArgument(f"{section}.{mail_keys[0]} is only for e-mail", "leave it out")
+    if bool(destination.user) != bool(destination.password_file):
         raise InvalidArgument(f"[{section}] has only one of user and password_file", "give both, or neither")
-    return found
+    return destination
 
 
 def _check(config: Config) -> None:
@@ -292,27 +311,30 @@ def _check_cluster(config: Config) -> None:
     cluster = config.cluster
     if not cluster.peers:
         return
-    mine = [peer for peer in cluster.peers if peer.id == config.node.id]
-    if not mine:
+    local_peers = [peer for peer in cluster.peers if peer.id == config.node.id]
+    if not local_peers:
         raise InvalidArgument(
             f"node.id is {config.node.id}, and no [[cluster.peer]] has this id", "list all nodes, this one included"
         )
-    for key, here, there in (
-        ("node.listen", config.node.listen, mine[0].client), ("cluster.listen", (cluster.listen,), mine[0].listen),
-        ("cluster.publish", (cluster.publish,), mine[0].publish),
+
+    for key, configured, listed in (
+        ("node.listen", config.node.listen, local_peers[0].client),
+        ("cluster.listen", (cluster.listen,), local_peers[0].listen),
+        ("cluster.publish", (cluster.publish,), local_peers[0].publish),
     ):  # fmt: skip
-        if there not in here and _listens_everywhere(here, there):
+        if listed not in configured and _listens_everywhere(configured, listed):
             if key == "node.listen" or config.security.curve:
                 continue
             raise InvalidArgument(
-                f"{key} is {', '.join(here)}: other machines can reach it, and the nodes have no keys",
+                f"{key} is {', '.join(configured)}: other machines can reach it, and the nodes have no keys",
                 "let `penstock init --nodes HOST1,HOST2,HOST3` write the configuration of all nodes, with keys",
             )
-        if there not in here:
+        if listed not in configured:
             raise InvalidArgument(
-                f"{key} is {', '.join(here)}, but the [[cluster.peer]] of node {config.node.id} has {there}",
+                f"{key} is {', '.join(configured)}, but the [[cluster.peer]] of node {config.node.id} has {listed}",
                 f"leave out {key}: a node takes its addresses from its [[cluster.peer]]",
             )
+
     if 3 * cluster.heartbeat_ms > cluster.election_ms:
         raise InvalidArgument(
             f"cluster.election_timeout is {cluster.election_ms} ms, less than three times the heartbeat",
@@ -346,6 +368,7 @@ def _check_keys(config: Config) -> None:
             "it encrypts connections between nodes only: leave it false for a single node. security.auth encrypts "
             "those of clients",
         )
+
     for peer in peers:
         if curve and not peer.public_key:
             raise InvalidArgument(
@@ -372,12 +395,12 @@ def find_default() -> str | None:
     except FileNotFoundError:
         return None
     except PermissionError as error:
-        why = (
+        message = (
             f"{_name_user()} cannot enter the working directory to look for daemon.toml. If the configuration is "
             "there, as in a container, give this user access with chown or chgrp. Otherwise run `cd /` first. The "
             "directory is"
         )
-        raise PermissionError(error.errno, why, os.getcwd()) from None
+        raise PermissionError(error.errno, message, os.getcwd()) from None
 
 
 def _name_user() -> str:

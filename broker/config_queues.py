@@ -30,8 +30,10 @@ def read_declared(tables: Mapping[str, Any]) -> tuple[Declared, Declared]:
     """Return the declared queues and topics. Raises InvalidArgument, with the name of the key."""
     queues = tables.get("queues", {})
     topics = tables.get("topics", {})
-    if both := sorted(queues.keys() & topics.keys()):
-        raise InvalidArgument(f"queues.{both[0]} and topics.{both[0]} have the same name", "rename one of them")
+    if duplicates := sorted(queues.keys() & topics.keys()):
+        raise InvalidArgument(
+            f"queues.{duplicates[0]} and topics.{duplicates[0]} have the same name", "rename one of them"
+        )
     return (
         Declared(tuple(_read_section(QUEUE, *item) for item in queues.items())),
         Declared(tuple(_read_section(TOPIC, *item) for item in topics.items())),
@@ -44,16 +46,20 @@ def _read_section(kind: str, name: str, table: Any) -> Create:
     with _naming(section):
         if not isinstance(table, dict):
             raise InvalidArgument("this is not a section", f"write [{kind}s.orders], and the options below it")
-        if inner := [key for key, value in table.items() if isinstance(value, dict)]:
-            raise InvalidArgument(f"{inner[0]} is a section", f'put a name with dots in quotes: [{kind}s."eu.orders"]')
+        if subsections := [key for key, value in table.items() if isinstance(value, dict)]:
+            raise InvalidArgument(
+                f"{subsections[0]} is a section", f'put a name with dots in quotes: [{kind}s."eu.orders"]'
+            )
         check_free(Name().pack(name, "the name"), "the name")
+
     for key, value in table.items():
         with _naming(f"{section}.{key}"):
-            if key not in (known := [it.user_name for it in OPTIONS.values() if kind in it.of]):
-                close = get_close_matches(key, known, 1, cutoff=0.8)
-                hint = f"did you mean {close[0]}?" if close else f"the options are {', '.join(known)}"
+            if key not in (valid_names := [option.user_name for option in OPTIONS.values() if kind in option.of]):
+                matches = get_close_matches(key, valid_names, 1, cutoff=0.8)
+                hint = f"did you mean {matches[0]}?" if matches else f"the options are {', '.join(valid_names)}"
                 raise InvalidArgument(f"a {kind} has no such option", hint)
             options |= check_options(pack_options({key: None if value == NO_LIMIT else value}), kind)
+
     with _naming(section):
         check_result_queue(name, Options(**options))
         check_fairness(Options(**options))

@@ -19,8 +19,8 @@ PUBLIC_KEY = re.compile(r"[0-9A-Za-z.:+=^!/*?&<>()\[\]{}@%$#-]{40}")  # A CURVE 
 Reader = Callable[[Any, str], Any]
 
 
-def refuse(key: str, value: object, right: str) -> InvalidArgument:
-    return InvalidArgument(f"{key} is {value!r}", right)
+def refuse(key: str, value: object, hint: str) -> InvalidArgument:
+    return InvalidArgument(f"{key} is {value!r}", hint)
 
 
 def text(value: Any, key: str) -> str:
@@ -43,14 +43,14 @@ def mail_address(value: Any, key: str) -> str:
 
 
 def mail_addresses(value: Any, key: str) -> tuple[str, ...]:
-    return tuple(mail_address(each, key) for each in texts(value, key))
+    return tuple(mail_address(address, key) for address in texts(value, key))
 
 
 def mail_server(value: Any, key: str) -> tuple[str, int]:
-    found = re.fullmatch(r"(?:\[([0-9a-fA-F:]+)\]|([\w.-]+))(?::(\d{1,5}))?", text(value, key), re.ASCII)
-    if found is None or not 0 < int(found[3] or 25) < 65_536:
+    match = re.fullmatch(r"(?:\[([0-9a-fA-F:]+)\]|([\w.-]+))(?::(\d{1,5}))?", text(value, key), re.ASCII)
+    if match is None or not 0 < int(match[3] or 25) < 65_536:
         raise refuse(key, value, 'give a host and a port, such as "smtp.example.org:587"')
-    return found[1] or found[2], int(found[3] or 25)
+    return match[1] or match[2], int(match[3] or 25)
 
 
 def url(value: Any, key: str) -> str:
@@ -63,19 +63,19 @@ def url(value: Any, key: str) -> str:
 
 def command(value: Any, key: str) -> tuple[str, ...]:
     try:
-        words = shlex.split(value) if isinstance(value, str) else value
+        argv = shlex.split(value) if isinstance(value, str) else value
     except ValueError:  # A quotation mark is not closed.
-        words = None
-    if not isinstance(words, list) or not words or not all(isinstance(word, str) for word in words):
+        argv = None
+    if not isinstance(argv, list) or not argv or not all(isinstance(word, str) for word in argv):
         raise refuse(key, value, 'give a command and its arguments, such as ["./tell.sh", "--loud"]')
-    return tuple(words)
+    return tuple(argv)
 
 
 def endpoints(value: Any, key: str) -> tuple[str, ...]:
-    given = texts(value, key)
-    if not given:
+    addresses = texts(value, key)
+    if not addresses:
         raise refuse(key, value, f'give at least one endpoint, such as "{EXAMPLE}"')
-    return tuple(read_all(given, key, to_listen))
+    return tuple(read_all(addresses, key, to_listen))
 
 
 def public_key(value: Any, key: str) -> str:

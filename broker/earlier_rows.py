@@ -29,12 +29,12 @@ def full_session(fields: Fields) -> Fields:
     The preview release stored neither `is_silent` nor request checksums; an unknown checksum becomes 0. Every release
     omits the user if there is none.
     """
-    id, secret, client, last, answers, calls, cancelled, *more = fields
+    id, secret, client, last, answers, calls, cancelled, *optional = fields
     return (
         id, secret, client, last,
         [(sequence, answer, *(crc or (0,))) for sequence, answer, *crc in answers],
         [(sequence, (answer, queue, *(crc or (0,)))) for sequence, (answer, queue, *crc) in calls],
-        cancelled, *_filled(more, False, 0),
+        cancelled, *_filled(optional, False, 0),
     )  # fmt: skip
 
 

@@ -91,10 +91,11 @@ def set_user(state: State, entry: Entry, command: cmd.SetUser) -> Body:
             raise LimitReached(
                 f"there are {USERS_MAX} users, which is the limit", "remove users that are no longer needed"
             )
-        before = User(access.next_user, name)
+        old_user = User(access.next_user, name)
     else:
-        before = user_of(state, name)
-    user = before
+        old_user = user_of(state, name)
+
+    user = old_user
     if command.roles is not None:
         for role in command.roles:
             if access.grants_of_role(role) is None:
@@ -104,11 +105,12 @@ def set_user(state: State, entry: Entry, command: cmd.SetUser) -> Body:
         user = user._replace(roles=tuple(dict.fromkeys(command.roles)))
     if command.disabled is not None:
         user = user._replace(disabled=command.disabled)
-    changed = access.with_user(user)
-    _check_admins(access, changed, name)
-    if user.disabled and not before.disabled:
+
+    new_access = access.with_user(user)
+    _check_admins(access, new_access, name)
+    if user.disabled and not old_user.disabled:
         end_sessions_of(state, user.id)
-    state.access = changed
+    state.access = new_access
     return user_info(user) | follow_rights(state)
 
 
@@ -116,14 +118,14 @@ def remove_user(state: State, entry: Entry, command: cmd.RemoveUser) -> Body:
     """Remove a user and all of the user's keys. Jobs that the user submitted are kept."""
     user = user_of(state, command.name)
     access = state.access
-    changed = replace(
+    new_access = replace(
         access,
-        users={id: other for id, other in access.users.items() if id != user.id},
+        users={id: other_user for id, other_user in access.users.items() if id != user.id},
         keys={public: key for public, key in access.keys.items() if key.user != user.id},
     )
-    _check_admins(access, changed, command.name)
+    _check_admins(access, new_access, command.name)
     end_sessions_of(state, user.id)
-    _change_keys(state, changed)
+    _change_keys(state, new_access)
     return follow_rights(state)
 
 
@@ -174,6 +176,7 @@ def set_role(state: State, entry: Entry, command: cmd.SetRole) -> Body:
             f"role {name} cannot have the right issue",
             "only a token's scope can have it, because every logged-in user may already create tokens",
         )
+
     if name not in access.roles and len(access.roles) >= ROLES_MAX:
         raise LimitReached(f"there are {ROLES_MAX} roles, which is the limit", "remove roles that no user has")
     state.access = replace(access, roles={**access.roles, name: grants})
@@ -187,13 +190,14 @@ def remove_role(state: State, entry: Entry, command: cmd.RemoveRole) -> Body:
     _check_not_built_in(name)
     if name not in access.roles:
         raise NotFound(describe_missing("role", name), "look at the list of roles for the name")
+
     state.access = replace(
         access,
         users={
             id: user._replace(roles=tuple(role for role in user.roles if role != name))
             for id, user in access.users.items()
         },
-        roles={other: grants for other, grants in access.roles.items() if other != name},
+        roles={role: grants for role, grants in access.roles.items() if role != name},
     )
     return follow_rights(state)
 
@@ -229,9 +233,9 @@ def owner_of(state: State, entry: Entry, name: str | None) -> User:
     return user
 
 
-def _change_keys(state: State, changed: AccessTable) -> None:
+def _change_keys(state: State, new_access: AccessTable) -> None:
     """Replace the state's table with one that may lack some keys, and remember who had those keys."""
-    state.access = changed.remembering(state.access) if state.protocol >= TASKS_PROTOCOL else changed
+    state.access = new_access.remembering(state.access) if state.protocol >= TASKS_PROTOCOL else new_access
 
 
 def add_key(state: State, entry: Entry, command: cmd.AddKey) -> Body:
@@ -244,37 +248,43 @@ def add_key(state: State, entry: Entry, command: cmd.AddKey) -> Body:
     access = state.access
     public = command.public
     now_ms = state.clock.at(entry.stamp_ms)
+
     if len(public) != KEY_BYTES:
         raise InvalidArgument(f"public has {len(public)} bytes", f"the public part of a key has {KEY_BYTES}")
     if command.kind != TOKEN and command.scope is not None:
         raise InvalidArgument(f"scope is given for a {command.kind} key", "only tokens have a scope")
     scope = None if command.scope is None else tuple(_grants_in(state, command.scope))
-    known = access.keys.get(public)
-    if known is not None and (known.user, known.kind) != (user.id, command.kind):
+
+    existing_key = access.keys.get(public)
+    if existing_key is not None and (existing_key.user, existing_key.kind) != (user.id, command.kind):
         raise AlreadyExists("this key is in use", "generate a new key pair")
     # A program that still has a revoked key would otherwise connect as the user who registers it.
-    if known is None and access.was_of_another(public, user.id):
+    if existing_key is None and access.was_of_another(public, user.id):
         raise AlreadyExists("this key has belonged to another user", "generate a new key pair")
-    kept = {other: key for other, key in access.keys.items() if not _is_forgotten(key, now_ms)}
+
+    keys = {public_key: key for public_key, key in access.keys.items() if not _is_forgotten(key, now_ms)}
     expires_ms = command.expires_ms
     if command.kind == PASSWORD:
-        kept = {other: key for other, key in kept.items() if key.user != user.id or key.kind == TOKEN}
+        keys = {public_key: key for public_key, key in keys.items() if key.user != user.id or key.kind == TOKEN}
     elif command.kind == LOGIN:
         expires_ms = min(now_ms + LOGIN_MS, now_ms + LOGIN_MS if expires_ms is None else expires_ms)
-    kept.pop(public, None)  # The key already exists if a login is being renewed.
-    own = [key for key in kept.values() if key.user == user.id]
-    namesakes = [key for key in own if (key.kind, key.name) == (TOKEN, command.name)]
+    keys.pop(public, None)  # The key already exists if a login is being renewed.
+
+    user_keys = [key for key in keys.values() if key.user == user.id]
+    namesakes = [key for key in user_keys if (key.kind, key.name) == (TOKEN, command.name)]
     if command.kind == TOKEN and not all(_is_expired_issued_token(key, now_ms) for key in namesakes):
         raise AlreadyExists(
             f"{user.name} has a token {command.name!r} already", "choose another name, or revoke the existing token"
         )
+
     key = Key(user.id, command.kind, scope, command.name, now_ms, expires_ms, command.issuer)
     # A client that logs in with a broker node's own key may add a key even if the user already has KEYS_MAX keys.
     if not _is_by_node(state, entry):
-        _enforce_key_limit(kept, key, user.name, now_ms)
-    _change_keys(state, replace(access, keys={**kept, public: key}))
-    lasting = sorted(key.name for key in own if key.kind == TOKEN and _lasts(key.expires_ms, now_ms))
-    tokens = lasting if command.kind == PASSWORD else []
+        _enforce_key_limit(keys, key, user.name, now_ms)
+    _change_keys(state, replace(access, keys={**keys, public: key}))
+
+    valid_tokens = sorted(key.name for key in user_keys if key.kind == TOKEN and _lasts(key.expires_ms, now_ms))
+    tokens = valid_tokens if command.kind == PASSWORD else []
     return {"expires_ms": expires_ms, "tokens": tokens}
 
 
@@ -283,26 +293,29 @@ def _is_by_node(state: State, entry: Entry) -> bool:
     return session is not None and session.user == NODE_USER
 
 
-def _enforce_key_limit(keys: dict[bytes, Key], new: Key, user: str, now_ms: int) -> None:
-    """Make sure that adding the key `new` does not give its user more than KEYS_MAX keys of that type.
+def _enforce_key_limit(keys: dict[bytes, Key], new_key: Key, user_name: str, now_ms: int) -> None:
+    """Make sure that adding `new_key` does not give its user more than KEYS_MAX keys of that type.
 
     At the limit, an expired token that another token issued is deleted, or else the oldest login. Raises LimitReached
     if there is neither. Tokens issued by other tokens are counted separately, so that a stolen token cannot be used to
     lock its owner out.
     """
-    same = {
+    similar_keys = {
         public: key
         for public, key in keys.items()
-        if (key.user, key.kind, key.issuer is None) == (new.user, new.kind, new.issuer is None)
+        if (key.user, key.kind, key.issuer is None) == (new_key.user, new_key.kind, new_key.issuer is None)
     }
-    if len(same) < KEYS_MAX:
+    if len(similar_keys) < KEYS_MAX:
         return
-    over = [(key.expires_ms, public) for public, key in same.items() if _is_expired_issued_token(key, now_ms)]
-    logins = [(key.created_ms, public) for public, key in same.items() if key.kind == LOGIN]
-    if not over and not logins:
-        made = "tokens" if new.issuer is None else "tokens that were made with others"
-        raise LimitReached(f"{user} has {KEYS_MAX} {made}, which is the limit", "revoke the unused ones")
-    del keys[min(over or logins)[1]]
+
+    expired = [
+        (key.expires_ms, public) for public, key in similar_keys.items() if _is_expired_issued_token(key, now_ms)
+    ]
+    logins = [(key.created_ms, public) for public, key in similar_keys.items() if key.kind == LOGIN]
+    if not expired and not logins:
+        description = "tokens" if new_key.issuer is None else "tokens that were made with others"
+        raise LimitReached(f"{user_name} has {KEYS_MAX} {description}, which is the limit", "revoke the unused ones")
+    del keys[min(expired or logins)[1]]
 
 
 def _is_expired_issued_token(key: Key, now_ms: int) -> bool:
@@ -325,19 +338,22 @@ def remove_key(state: State, entry: Entry, command: cmd.RemoveKey) -> Body:
     access = table_of(state)
     if [command.public is not None, command.name is not None, command.logins].count(True) != 1:
         raise InvalidArgument("keys are named by public, by name or by logins", "give one of them")
+
     if command.public is not None:
-        gone = {command.public} & access.keys.keys()
+        removed_keys = {command.public} & access.keys.keys()
     else:
-        gone = access.named(owner_of(state, entry, command.user).id, command.name, command.logins)
-    if not gone and not command.logins:
+        removed_keys = access.named(owner_of(state, entry, command.user).id, command.name, command.logins)
+    if not removed_keys and not command.logins:
         raise _no_such_key(state, entry, command)
-    gone |= access.issued_with(gone)
-    _change_keys(state, access.without_keys(gone))
+
+    removed_keys |= access.issued_with(removed_keys)
+    _change_keys(state, access.without_keys(removed_keys))
+
     now_ms = state.clock.at(entry.stamp_ms)
-    is_last = (
+    was_last_admin_token = (
         not access.has_passwords and _has_admin_token(access, now_ms) and not _has_admin_token(state.access, now_ms)
     )
-    return {"removed": len(gone), **({"last_of_admins": True} if is_last else {})}
+    return {"removed": len(removed_keys), **({"last_of_admins": True} if was_last_admin_token else {})}
 
 
 def _no_such_key(state: State, entry: Entry, command: cmd.RemoveKey) -> NotFound:
@@ -367,10 +383,10 @@ def allow_passwords(state: State, entry: Entry, command: cmd.AllowPasswords) -> 
 
 def _has_admin_token(access: AccessTable, now_ms: int) -> bool:
     """Return whether an admin has an unrestricted token that is still valid a week from now."""
-    tokens = [access.caller(public) for public, key in access.keys.items() if key.kind == TOKEN]
+    callers = [access.caller(public) for public, key in access.keys.items() if key.kind == TOKEN]
     return any(
         caller is not None and caller.is_admin and _lasts(caller.expires_ms, now_ms + ADMIN_TOKEN_MIN_MS)
-        for caller in tokens
+        for caller in callers
     )
 
 

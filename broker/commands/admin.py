@@ -45,6 +45,7 @@ def create(state: State, entry: Entry, command: cmd.Create) -> Body:
     if command.name in state.queues or command.name in state.tables:
         kind = state.queues.named[command.name].kind if command.name in state.queues else TABLE
         raise AlreadyExists(f"{kind} {command.name} exists already", "choose another name, or use the existing one")
+
     options = Options(**check_options(command.options, command.kind))
     user = state.user_in(entry.session)
     if command.kind == TABLE:
@@ -52,23 +53,27 @@ def create(state: State, entry: Entry, command: cmd.Create) -> Body:
             raise InvalidArgument(f"{command.name} is a name for dead letters", f"leave {DEAD_SUFFIX} out")
         state.emit("table.created", command.name)
         return table_info(state.new_table(command.name, options, user), state.clock)
+
     _check_result_queue(state, command.name, options)
     _check_fairness(state, options, options.fair_by)
     queue = state.new_queue(command.name, command.kind, options, user)
     if state.protocol >= LONG_LIFE_PROTOCOL and queue.kind == QUEUE:
-        given = [name for name in RETRY_OPTIONS if name in command.options]
-        queue.set_options = {name: command.explicit or name != "max_failures" for name in given}
+        retry_options = [name for name in RETRY_OPTIONS if name in command.options]
+        queue.set_options = {name: command.explicit or name != "max_failures" for name in retry_options}
     return queue_info(state, queue, state.stamp_ms)
 
 
 def configure(state: State, entry: Entry, command: cmd.Configure) -> Body:
     if (table := state.tables.get(command.name)) is not None:
-        ttl_ms = table.options.ttl_ms
+        old_ttl_ms = table.options.ttl_ms
         table.options = table.options._replace(**check_options(command.options, TABLE))
         state.touched_tables.add(table.id)
         state.emit("table.configured", table.name, options=command.options)
-        keeps_ttl = table.rows and table.options.ttl_ms != ttl_ms and state.protocol >= LONG_LIFE_PROTOCOL
-        return table_info(table, state.clock) | ({"notes": [OLD_TTL]} if keeps_ttl else {})
+        has_rows_with_old_ttl = (
+            table.rows and table.options.ttl_ms != old_ttl_ms and state.protocol >= LONG_LIFE_PROTOCOL
+        )
+        return table_info(table, state.clock) | ({"notes": [OLD_TTL]} if has_rows_with_old_ttl else {})
+
     queue = state.queue(command.name)
     changes = check_options(command.options, queue.kind)
     for name, value in changes.items():
@@ -77,6 +82,7 @@ def configure(state: State, entry: Entry, command: cmd.Configure) -> Body:
     options = queue.options._replace(**changes)
     _check_result_queue(state, queue.name, options)
     _check_fairness(state, options, changes.get("fair_by"))
+
     if options.fair_by != queue.options.fair_by:
         queue.groups[""].pending.shares = None
     notes = _switch_options(state, queue, options, command)
@@ -88,11 +94,12 @@ def configure(state: State, entry: Entry, command: cmd.Configure) -> Body:
 
 def _switch_options(state: State, queue: Queue, options: Options, command: cmd.Configure) -> list[str]:
     """Put a queue's checked options into effect, and return notes about the data that keeps an old time."""
-    old = queue.options
-    overrides = queue.overrides()
+    old_options = queue.options
+    old_overrides = queue.overrides()
     queue.options = options
     if state.protocol < LONG_LIFE_PROTOCOL:
         return []
+
     if queue.kind == QUEUE:
         for name in RETRY_OPTIONS:
             if name in command.unset:
@@ -101,12 +108,13 @@ def _switch_options(state: State, queue: Queue, options: Options, command: cmd.C
                 queue.set_options[name] = True
     state.note_unmeasured(queue)
     if options.rate is not None:
-        queue.rate_limiter.change(old.rate, options.rate, state.stamp_ms)
-    changed = {name for name, _ in overrides.items() ^ queue.overrides().items()}
+        queue.rate_limiter.change(old_options.rate, options.rate, state.stamp_ms)
+
+    changed_names = {name for name, _ in old_overrides.items() ^ queue.overrides().items()}
     notes = []
-    if changed - {"max_failures"} and any(group.pending.delayed for group in queue.groups.values()):
+    if changed_names - {"max_failures"} and any(group.pending.delayed for group in queue.groups.values()):
         notes.append(OLD_DELAY)
-    if options.unique_ms != old.unique_ms and queue.message_ids.count:
+    if options.unique_ms != old_options.unique_ms and queue.message_ids.count:
         notes.append(OLD_UNIQUE)
     return notes
 
@@ -142,12 +150,14 @@ def delete_queue(state: State, queue: Queue) -> None:
     if any(group.leased for group in queue.groups.values()):
         for lease in state.leases_of(queue):
             state.end_lease(lease)
+
     state.unbind_queue(queue)
     state.queues.delete(queue)
     for group in queue.groups.values():
         group.pending.clear()
     dependencies.forget_queue(state, queue)
     queue.job_records.drop(0, queue.next)
+
     state.emit(f"{queue.kind}.deleted", queue.name)
     pause_without_queue(state, queue.name)
     state.queues_with_ended_jobs[queue.name] = None
@@ -161,9 +171,11 @@ def purge(state: State, entry: Entry, command: cmd.Purge) -> Body:
         state.new_table(table.name, table.options, table.user)
         state.emit("table.cleared", table.name, rows=table.rows)
         return {"purged": table.rows}
+
     queue = state.queue(command.name)
     if queue.kind != QUEUE:
         raise InvalidArgument(f"{queue.name} is a topic and cannot be purged", "trim it, or set its retention")
+
     leased = sorted(span for lease in state.leases_of(queue) for span in lease.spans)
     if queue.job_records.rows or queue.dependents:
         for first, end in waiting_ranges(state, queue, 0, queue.next):
@@ -174,10 +186,12 @@ def purge(state: State, entry: Entry, command: cmd.Purge) -> Body:
         for first, end in waiting_ranges(state, queue, 0, queue.next):
             queue.arrays.purged.add(first, end)
     queue.arrays.finish_purged(state.stamp_ms)
+
     queue.waiting_batches.clear()
     if queue.sizes.bytes:
         queue.release_bytes(queue.sizes.bytes - sum([queue.sizes.between(span.first, span.end) for span in leased]))
     count = queue.groups[""].take_all_waiting(queue.next, leased)
+
     state.queues_with_ended_jobs[queue.name] = None
     state.drop_unneeded(queue)
     state.emit("queue.purged", queue.name, messages=count)
@@ -220,6 +234,7 @@ def hold(state: State, entry: Entry, command: cmd.Hold) -> Body:
     ends_ms = entry.stamp_ms + command.lease_ms
     if len(session.holds) >= HOLDS_MAX:
         raise LimitReached(f"this session has {HOLDS_MAX} leases without messages, which is the limit", "release some")
+
     state.changes += 1
     state.holds.put((entry.index,), Hold(session.id, ends_ms))
     session.holds.append(entry.index)
@@ -241,10 +256,11 @@ def create_bound(state: State, entry: Entry, command: cmd.CreateBound) -> Body:
 
     If the queue exists and is bound to another hold, bind it to the given hold instead.
     """
-    held = state.holds.values.get((command.lease,))
-    if held is None or held.session != entry.session:
+    hold_row = state.holds.values.get((command.lease,))
+    if hold_row is None or hold_row.session != entry.session:
         raise LeaseLost(f"lease {command.lease} has ended or is not yours", "bind queues to a hold that you have")
     check_bound(state, entry, 1)
+
     queue = state.queues.get(command.name)
     if queue is None or queue.id not in state.bound_queues:
         create(state, entry, cmd.Create(command.name, QUEUE, command.options, command.explicit))
@@ -253,11 +269,12 @@ def create_bound(state: State, entry: Entry, command: cmd.CreateBound) -> Body:
     return queue_info(state, queue, state.stamp_ms)
 
 
-def check_bound(state: State, entry: Entry, new: int) -> None:
-    """Raise LimitReached if binding `new` more rows or queues to this session's leases would exceed BOUND_MAX."""
+def check_bound(state: State, entry: Entry, new_count: int) -> None:
+    """Raise LimitReached if binding `new_count` more rows or queues to this session's leases would exceed BOUND_MAX."""
     count = state.bound_count(state.sessions[entry.session])
-    if count + new > BOUND_MAX:
+    if count + new_count > BOUND_MAX:
         raise LimitReached(
-            f"the leases of this session have {count} rows and queues: {new} more would exceed {BOUND_MAX}, the limit",
+            f"the leases of this session have {count} rows and queues: {new_count} more would exceed {BOUND_MAX}, "
+            "the limit",
             "delete some; rows can have a ttl instead of a lease",
         )

@@ -41,6 +41,7 @@ def cancel(state: State, entry: Entry, command: cmd.Cancel) -> Body:
         raise InvalidArgument(
             f"job {queue.name}/{first} has ended already ({status})", "only a job that has not ended can be cancelled"
         )
+
     count = cancel_range(state, queue, first, end, CANCELLED, keeps_messages=True)
     return {"status": JobStatus.CANCELLED, "cancelled": count}
 
@@ -48,11 +49,12 @@ def cancel(state: State, entry: Entry, command: cmd.Cancel) -> Body:
 def cancel_range(state: State, queue: Queue, first: int, end: int, reason: str, keeps_messages: bool = False) -> int:
     """Cancel the unfinished jobs in [first, end), and return how many were cancelled."""
     cancelled = 0
-    taken = [(span, NOBODY) for span in take_waiting(state, queue, first, end)]
+    jobs = [(span, NOBODY) for span in take_waiting(state, queue, first, end)]
     # Leased jobs must be taken after the waiting jobs, because a job that was taken from its lease looks like a waiting
     # job.
-    taken += _leased(state, queue, first, end)
-    for span, holder in sorted(taken):
+    jobs += _leased(state, queue, first, end)
+
+    for span, holder in sorted(jobs):
         if keeps_messages:
             record_cancelled(state, queue, span, reason, holder)
         else:
@@ -60,6 +62,7 @@ def cancel_range(state: State, queue: Queue, first: int, end: int, reason: str, 
         state.emit("job.cancelled", queue.name, span.first, span.end - span.first)
         state.finish(queue, queue.groups[""], span.first, span.end, JobStatus.CANCELLED)
         cancelled += span.end - span.first
+
     if cancelled:
         state.wake_group(queue.name, "")
         state.drop_unneeded(queue)
@@ -76,20 +79,22 @@ def _leased(state: State, queue: Queue, first: int, end: int) -> Iterator[tuple[
         )
         if not ranges:
             continue
-        taken = lease.take(ranges)
-        assert taken is not None, ranges
+
+        spans = lease.take(ranges)
+        assert spans is not None, ranges
         holder = holder_of(state, lease)
         session = state.sessions.get(lease.session)
         # Any session may extend a shared lease, so there is no single session to notify.
         if lease.shared_by is not None:
             session = None
-        state.count_returned(lease, taken)
+
+        state.count_returned(lease, spans)
         if session is not None:
             session.add_cancelled(lease.id, list(ranges))
             state.touched_sessions.add(session.id)
         if not lease.spans:
             state.remove_lease(lease)
-        yield from ((span, holder) for span in taken)
+        yield from ((span, holder) for span in spans)
 
 
 def waiting_ranges(state: State, queue: Queue, first: int, end: int) -> Iterator[tuple[int, int]]:
@@ -97,11 +102,13 @@ def waiting_ranges(state: State, queue: Queue, first: int, end: int) -> Iterator
     group = queue.groups[""]
     first = max(first, group.floor)
     end = min(end, queue.next)
+
     # For a short range, checking each message is faster than scanning every lease.
     if end - first < max(SHORT, len(state.leases)):
         unfinished = (offset for start, stop in group.ended.gaps(first, end) for offset in range(start, stop))
         yield from RangeSet((offset, offset + 1) for offset in unfinished if group.waits(offset))
         return
+
     leased = RangeSet(
         (span.first, span.end)
         for lease in state.leases_of(queue)
@@ -118,16 +125,16 @@ def take_waiting(state: State, queue: Queue, first: int, end: int) -> Iterator[S
     Adjacent messages with the same attempt and failure counts are yielded together as one `Span`.
     """
     group = queue.groups[""]
-    last: Span | None = None
+    merged: Span | None = None
     for start, stop in list(waiting_ranges(state, queue, first, end)):
         for offset in range(start, stop):
             span = group.take_waiting(offset)
             assert span is not None, (queue.name, offset)
-            if last is not None and last.end == offset and last[2:] == span[2:]:
-                last = last._replace(end=span.end)
+            if merged is not None and merged.end == offset and merged[2:] == span[2:]:
+                merged = merged._replace(end=span.end)
                 continue
-            if last is not None:
-                yield last
-            last = span
-    if last is not None:
-        yield last
+            if merged is not None:
+                yield merged
+            merged = span
+    if merged is not None:
+        yield merged

@@ -71,9 +71,9 @@ def set_members(state: State, entry: Entry, command: cmd.SetMembers) -> Body:
 
 def set_clock(state: State, entry: Entry, command: cmd.SetClock) -> Body:
     """Record that the wall clock was changed, and recompute the timers for due times given as wall-clock times."""
-    by_ms = command.offset_ms - state.clock.offset_ms
+    shift_ms = command.offset_ms - state.clock.offset_ms
     state.clock.offset_ms = command.offset_ms
-    state.schedules.set_clock(by_ms, command.next_times, state.protocol >= STEPS_PROTOCOL)
+    state.schedules.set_clock(shift_ms, command.next_times, state.protocol >= STEPS_PROTOCOL)
     # Queues that are not loaded from disk have no delayed messages, so they have no timers to update.
     for queue in state.queues.loaded.values():
         group = queue.groups.get("")
@@ -95,7 +95,9 @@ def discard_entries(state: State, entry: Entry, command: cmd.DiscardEntries) -> 
     """
     entry_indexes = {*command.entries}
     state.values.discard(entry_indexes)
-    for schedule in [it for it in state.schedules.by_name.values() if it.entry_index in entry_indexes]:
+    for schedule in [
+        schedule for schedule in state.schedules.by_name.values() if schedule.entry_index in entry_indexes
+    ]:
         remove(state, entry, cmd.RemoveSchedule(schedule.name))
     for queue in [queue for queue in state.queues.load_all().values() if queue.kind == QUEUE and not queue.deleted]:
         _forget_results(state, queue, entry_indexes)
@@ -106,15 +108,15 @@ def discard_entries(state: State, entry: Entry, command: cmd.DiscardEntries) -> 
 
 def _ranges_in(queue: Queue, entry_indexes: Collection[int]) -> Iterator[tuple[int, int]]:
     """Yield the ranges of the queue's messages that are stored in the given log entries."""
-    at = queue.dropped
-    while at < queue.next:
-        if queue.holes and (end := queue.holes.end_at(at)) is not None:
-            at = end
+    offset = queue.dropped
+    while offset < queue.next:
+        if queue.holes and (end := queue.holes.end_at(offset)) is not None:
+            offset = end
             continue
-        extent = queue.extents.at(at)
+        extent = queue.extents.at(offset)
         if extent.entry_index in entry_indexes:
             yield extent.first, extent.end
-        at = extent.end
+        offset = extent.end
 
 
 def _forget_results(state: State, queue: Queue, entry_indexes: Collection[int]) -> None:

@@ -66,17 +66,18 @@ class Wanted:
 
 def complete(state: State, entry: Entry, command: cmd.Complete) -> Body:
     lease = state.leases.get(command.lease)
-    wanted = Wanted()
+    additions = Wanted()
     if lease is not None and state.is_held_by(lease, entry.session):
         for name, count, size, *_ in command.outputs:
-            wanted.add(name, count, size)
-        wanted.add_results(state, lease, command.ranges, command.size)
-        wanted.check(state)
-    taken = take_jobs(state, entry, command.lease, command.ranges, 0, command.runs)
-    at = sum([count for _, count in command.ranges])
+            additions.add(name, count, size)
+        additions.add_results(state, lease, command.ranges, command.size)
+        additions.check(state)
+
+    jobs = take_jobs(state, entry, command.lease, command.ranges, 0, command.runs)
+    outputs_start = sum([count for _, count in command.ranges])
     batches = [cmd.AppendMessages(*output[:3], command.plain, None, *output[3:]) for output in command.outputs]
-    add_all(state, entry, batches, Bodies(entry.index, at, command.total))
-    end_jobs(state, entry, taken, Bodies(entry.index, 0, command.total), command.size, command.plain)
+    add_all(state, entry, batches, Bodies(entry.index, outputs_start, command.total))
+    end_jobs(state, entry, jobs, Bodies(entry.index, 0, command.total), command.size, command.plain)
     return {}
 
 
@@ -87,36 +88,37 @@ def take_jobs(state: State, entry: Entry, lease_id: int, ranges: cmd.Ranges, sta
     anything.
     """
     holder = holder_of(state, state.leases.get(lease_id))
-    queue, group, taken = take_from_lease(state, entry, lease_id, ranges, runs=runs)
-    for span in taken:
-        own = runs and within(runs, span.first, span.end)
-        record_outcome(state, queue, span, JobStatus.DONE, holder=holder, start=start, each=True, runs=own)
+    queue, group, spans = take_from_lease(state, entry, lease_id, ranges, runs=runs)
+    for span in spans:
+        span_runs = runs and within(runs, span.first, span.end)
+        record_outcome(state, queue, span, JobStatus.DONE, holder=holder, start=start, each=True, runs=span_runs)
         start += span.end - span.first
-    return queue, group, taken
+    return queue, group, spans
 
 
-def end_jobs(state: State, entry: Entry, jobs: Taken, results: Bodies, size: int, plain: bool) -> None:
+def end_jobs(state: State, entry: Entry, jobs: Taken, results: Bodies, size: int, is_headerless: bool) -> None:
     """Finish the jobs from `take_jobs`, and append their results (`size` bytes) to the result queue, if any."""
-    queue, group, taken = jobs
+    queue, group, spans = jobs
     if queue.options.result_queue is not None:
-        _append_results(state, entry, queue, taken, results, size, plain)
+        _append_results(state, entry, queue, spans, results, size, is_headerless)
     if queue.has_properties and queue.job_records.rows and SAVED in state.tables:
-        drop_saved(state, queue, taken)
-    finish(state, queue, group, taken, "job.done")
+        drop_saved(state, queue, spans)
+    finish(state, queue, group, spans, "job.done")
 
 
 def _append_results(
-    state: State, entry: Entry, queue: Queue, taken: list[Span], results: Bodies, size: int, plain: bool
+    state: State, entry: Entry, queue: Queue, spans: list[Span], results: Bodies, size: int, is_headerless: bool
 ) -> None:
     name = queue.options.result_queue
     assert name is not None
     target = state.queues.get(name) or state.new_queue(name, QUEUE, Options(), queue.user)
-    total = sum([span.end - span.first for span in taken])
+    total = sum([span.end - span.first for span in spans])
     sizes = iter(sizes_in(state, entry, results.start, total, size)) if state.counts_sizes(target) else None
-    for span in taken:
+
+    for span in spans:
         headers: dict[str, Any] = {JOB: f"{queue.name}/{span.first}", STATUS: JobStatus.DONE}
         count = span.end - span.first
-        own = size // total * count if sizes is None else sum(islice(sizes, count))
-        batch = cmd.AppendMessages(name, count, own, plain, kinds=None)
+        span_size = size // total * count if sizes is None else sum(islice(sizes, count))
+        batch = cmd.AppendMessages(name, count, span_size, is_headerless, kinds=None)
         add(state, entry, target, batch, results, headers, may_exceed=False)
         results = results._replace(start=results.start + count)

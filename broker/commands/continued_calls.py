@@ -30,26 +30,27 @@ def left_by(queue: Queue, offset: int) -> SavedValues | None:
     return record.saved._replace(stamp_ms=record.saved.stamp_ms or outcome.submitted_ms)
 
 
-def take_over(state: State, queue: Queue, asked: Mapping[str, Any], user: int) -> dict[str, Any] | None:
+def take_over(state: State, queue: Queue, properties: Mapping[str, Any], user: int) -> dict[str, Any] | None:
     """Move or delete the saved values of the user's jobs whose ids the next batch takes. Return the batch's headers."""
     if queue.job_records.rows:
-        for id in asked.get("ids", ()):
-            known = queue.message_ids.find(id)
-            if known is None or (saved := left_by(queue, known.offset)) is None:
+        for id in properties.get("ids", ()):
+            known_id = queue.message_ids.find(id)
+            if known_id is None or (saved := left_by(queue, known_id.offset)) is None:
                 continue
-            if user_of(queue.submitters.run_at(known.offset)[0].submitter) != user:
+            if user_of(queue.submitters.run_at(known_id.offset)[0].submitter) != user:
                 continue
-            queue.job_records.change(known.offset, known.offset + 1, with_saved(None))
-            if asked[SAVED_VALUES] == CONTINUE:  # The batch has only one job.
+
+            queue.job_records.change(known_id.offset, known_id.offset + 1, with_saved(None))
+            if properties[SAVED_VALUES] == CONTINUE:  # The batch has only one job.
                 queue.job_records.change(queue.next, queue.next + 1, with_saved(saved))
                 return {FIRST_JOB: f"{queue.name}/{saved.first}"}
             state.delete_values(queue, saved)
     return None
 
 
-def drop_saved(state: State, queue: Queue, done: list[Span]) -> None:
+def drop_saved(state: State, queue: Queue, done_spans: list[Span]) -> None:
     """Delete the saved values of the calls of a study among these jobs, which now have results."""
-    for extent, start, stop in (part for span in done for part in queue.extents.between(span.first, span.end)):
+    for extent, start, stop in (part for span in done_spans for part in queue.extents.between(span.first, span.end)):
         if SAVED_VALUES in (extent.properties or ()):
             for first, end, record in queue.job_records.along(start, stop):
                 if record is not None and record.saved is not None and OTHER_CODE not in record.saved.names:

@@ -28,6 +28,7 @@ def move_to_dead_letters(state: State, queue: Queue, group: Group, spans: list[S
     """Finish messages that the caller has removed from their lease, and append them to the dead-letter queue."""
     if not spans:
         return
+
     dead_queue = _dead_letter_queue(state, queue)
     for span in spans:
         dead_offset = dead_queue.next
@@ -40,17 +41,27 @@ def move_to_dead_letters(state: State, queue: Queue, group: Group, spans: list[S
             if queue.kind != QUEUE:  # A topic's message is dead only for one group. Other groups still receive it.
                 headers |= {ORIGIN_GROUP: group.name, ATTEMPT: span.attempt}
             append_shared(state, dead_queue, queue, extent, start, stop, headers)
+
         count = span.end - span.first
         if queue.kind == QUEUE:
-            at = -1 if reason.error is None else 0
+            error_index = -1 if reason.error is None else 0
             record_outcome(
-                state, queue, span, JobStatus.DEAD, reason.dead, holder=reason.holder, start=at, dead_offset=dead_offset
+                state,
+                queue,
+                span,
+                JobStatus.DEAD,
+                reason.dead,
+                holder=reason.holder,
+                start=error_index,
+                dead_offset=dead_offset,
             )
         if queue.arrays.unfinished:
             state.stopping += [(queue, id) for id in queue.arrays.count_dead(span.first, span.end)]
+
         group.dead += count
         state.emit_of_group("job.dead", queue, group, span, failures=span.failures, reason=reason.text or reason.dead)
         state.finish(queue, group, span.first, span.end, JobStatus.DEAD)
+
     state.wake_group(queue.name, group.name)
     state.drop_unneeded(queue)
 
@@ -63,15 +74,20 @@ def _dead_letter_queue(state: State, queue: Queue) -> Queue:
 
 def dead_letter_queues(state: State, queue: Queue) -> list[Queue]:
     """Return all queues that may contain dead letters from a queue or topic."""
-    keeps_own = queue.name.endswith(DEAD_SUFFIX) and queue.kind == QUEUE
-    found = []
+    holds_own_letters = queue.name.endswith(DEAD_SUFFIX) and queue.kind == QUEUE
+    dead_queues = []
     state.work += len(state.queues) >> 3
-    for name, other in state.queues.named.items():
+    for name, candidate in state.queues.named.items():
         suffix = name[len(queue.name) :]
         is_dead_letter_queue = suffix == DEAD_SUFFIX * (len(suffix) // len(DEAD_SUFFIX))
-        if other.kind == QUEUE and name.startswith(queue.name) and is_dead_letter_queue and (suffix or keeps_own):
-            found.append(state.queues[name])
-    return found
+        if (
+            candidate.kind == QUEUE
+            and name.startswith(queue.name)
+            and is_dead_letter_queue
+            and (suffix or holds_own_letters)
+        ):
+            dead_queues.append(state.queues[name])
+    return dead_queues
 
 
 def append_shared(
@@ -82,20 +98,22 @@ def append_shared(
     `extent` says which log entry holds the messages. Returns the offset of the first message in `queue`.
     """
     first = queue.next
-    by = start - extent.first
+    shift = start - extent.first
     count = stop - start
     size = source.sizes.size(extent, start, stop)
-    keys = extent.keys[by : by + count] if queue.options.ordered_by and extent.keys is not None else None
+    keys = extent.keys[shift : shift + count] if queue.options.ordered_by and extent.keys is not None else None
+
     state.append(
         queue,
         Extent(
-            first, count, extent.entry_index, extent.start + by, extent.total, size, state.stamp_ms, extent.plain,
+            first, count, extent.entry_index, extent.start + shift, extent.total, size, state.stamp_ms, extent.plain,
             headers, shared_properties(extent, state.protocol >= RESULTS_PROTOCOL), keys,
         ),
         # These messages were published in one log entry, so they all have the same submitter.
         source.submitters.run_at(start)[0].submitter,
         source.groups[""].kinds.between(start, stop) if source.kind == QUEUE else UNKNOWN,
     )  # fmt: skip
+
     if source.sizes.knows(start):
         queue.measure(queue.extents.at(first), source.sizes.each(extent, start, stop))
     state.note_unmeasured(queue)

@@ -43,6 +43,7 @@ def pull(state: State, entry: Entry, command: cmd.Pull) -> Body:
     group = state.group(queue, command.group)
     if queue.paused:
         return {"lease": None}
+
     state.touched_queues.add(queue.id)
     bounds = command.messages, command.size_max, command.ranges_max
     figures = state.job_figures.counting(queue, entry.index)
@@ -55,24 +56,27 @@ def pull(state: State, entry: Entry, command: cmd.Pull) -> Body:
         state.set_group_timer(queue, group, entry.stamp_ms)
     if not pieces:
         return {"lease": None}
+
     if queue.options.rate is not None:
         queue.rate_limiter.take(queue.options.rate, entry.stamp_ms, sum([span.end - span.first for _, span in pieces]))
     ends_ms = entry.stamp_ms + command.lease_ms
     state.work += RANGE_WORK * len(pieces)
     spans = _joined([span for _, span in pieces])
-    by = state.submitter_of(entry.session) if command.shared else None
-    lease = Lease(entry.index, queue.id, group, entry.session, command.pull, spans, ends_ms, entry.stamp_ms, by)
+    shared_by = state.submitter_of(entry.session) if command.shared else None
+    lease = Lease(entry.index, queue.id, group, entry.session, command.pull, spans, ends_ms, entry.stamp_ms, shared_by)
     state.add_lease(lease)
+
     if isinstance(shares := group.pending.shares, FairShares):
         if shares.can_follow(lease):
             shares.note_leased(lease)
         else:
             group.pending.shares = None
     state.timers.append(Timer(ends_ms, lease.id, queue.name, group.name))
+
     if queue.kind == QUEUE:
         for span in spans:
-            more = {"attempt": span.attempt} if span.attempt > 1 else NO_MORE
-            state.emit("job.leased", queue.name, span.first, span.end - span.first, **more)
+            event_fields = {"attempt": span.attempt} if span.attempt > 1 else NO_MORE
+            state.emit("job.leased", queue.name, span.first, span.end - span.first, **event_fields)
     return {"lease": lease.id, "ends_ms": ends_ms, "pieces": pieces}
 
 
@@ -80,13 +84,13 @@ def _joined(spans: list[Span]) -> list[Span]:
     """Sort ranges of messages by offset, and merge adjacent ranges that have the same attempt and failure counts."""
     if len(spans) == 1:
         return spans
-    joined: list[Span] = []
+    merged: list[Span] = []
     for span in sorted(spans):
-        if joined and joined[-1].end == span.first and joined[-1][2:] == span[2:]:
-            joined[-1] = joined[-1]._replace(end=span.end)
+        if merged and merged[-1].end == span.first and merged[-1][2:] == span[2:]:
+            merged[-1] = merged[-1]._replace(end=span.end)
         else:
-            joined.append(span)
-    return joined
+            merged.append(span)
+    return merged
 
 
 def pieces_of(state: State, lease: Lease) -> list[Piece]:
@@ -130,56 +134,60 @@ def take_from_lease(
     changing anything.
     """
     lease = own_lease(state, entry, lease_id)
-    taken = lease.take(ranges)
+    spans = lease.take(ranges)
     state.work += RANGE_WORK * len(ranges)
-    if taken is None:
+    if spans is None:
         raise not_held(lease, ranges)
+
     queue = state.queues.of(lease)
-    count = sum([span.end - span.first for span in taken])
-    state.count_returned(lease, taken, runs if is_settled or runs else None)
+    count = sum([span.end - span.first for span in spans])
+    state.count_returned(lease, spans, runs if is_settled or runs else None)
     if is_settled and (figures := state.job_figures.counting(queue, entry.index)) is not None:
-        names = lease.group.kinds.names
+        kind_names = lease.group.kinds.names
         run_ms = entry.stamp_ms - lease.since_ms
-        if len(names) == 1:
-            figures.count_run(names[0], run_ms, count)
+        if len(kind_names) == 1:
+            figures.count_run(kind_names[0], run_ms, count)
         else:
-            for number, some in lease.group.kinds.count([span[:2] for span in taken]).items():
-                figures.count_run(names[number], run_ms, some)
+            for kind_index, kind_count in lease.group.kinds.count([span[:2] for span in spans]).items():
+                figures.count_run(kind_names[kind_index], run_ms, kind_count)
+
     if not lease.spans:
         state.remove_lease(lease)
-    return queue, lease.group, taken
+    return queue, lease.group, spans
 
 
 def not_held(lease: Lease, ranges: cmd.Ranges) -> LeaseLost:
     """Build the error for a lease that does not hold all of the messages in `ranges`."""
     return LeaseLost(
-        f"lease {lease.id} does not hold all of {[list(some) for some in ranges[:5]]}",
+        f"lease {lease.id} does not hold all of {[list(offset_range) for offset_range in ranges[:5]]}",
         "a message is settled once; it may have been cancelled, or settled before",
         list(islice(lease.missing(ranges), MISSING_MAX)),
     )
 
 
 def ack(state: State, entry: Entry, command: cmd.Ack) -> Body:
-    queue, group, taken = take_from_lease(state, entry, command.lease, command.ranges)
+    queue, group, spans = take_from_lease(state, entry, command.lease, command.ranges)
     if queue.job_records.rows:
-        for span in taken:
+        for span in spans:
             queue.job_records.drop(span.first, span.end)
-    finish(state, queue, group, taken, ACKED)
+    finish(state, queue, group, spans, ACKED)
     return {}
 
 
-def finish(state: State, queue: Queue, group: Group, taken: list[Span], event: str) -> None:
+def finish(state: State, queue: Queue, group: Group, spans: list[Span], event: str) -> None:
     """Mark messages as done after they were removed from their lease."""
-    more = NO_MORE if queue.kind == QUEUE else {"group": group.name}
+    event_fields = NO_MORE if queue.kind == QUEUE else {"group": group.name}
     # Attempt counts no longer matter, so messages that were delivered separately can finish as one range.
-    if len(taken) > 1:
-        taken = _joined([span._replace(attempt=0, failures=0) for span in taken])
-    for first, end, _, _ in taken:
+    if len(spans) > 1:
+        spans = _joined([span._replace(attempt=0, failures=0) for span in spans])
+
+    for first, end, _, _ in spans:
         group.done += end - first
-        state.emit(event, queue.name, first, end - first, **more)
+        state.emit(event, queue.name, first, end - first, **event_fields)
         state.finish(queue, group, first, end)
         if queue.kind == QUEUE and event == ACKED:
             queue.outcomes.note_acked(first, end)
+
     # The group may have fewer than `max_leased` leased messages again, so waiting pulls may proceed.
     state.wake_group(queue.name, group.name)
     state.drop_unneeded(queue)
@@ -187,26 +195,28 @@ def finish(state: State, queue: Queue, group: Group, taken: list[Span], event: s
 
 def nack(state: State, entry: Entry, command: cmd.Nack) -> Body:
     holder = holder_of(state, state.leases.get(command.lease))
-    queue, group, taken = take_from_lease(state, entry, command.lease, command.ranges, runs=command.runs)
-    record_runs(queue, taken, command.runs, holder)
+    queue, group, spans = take_from_lease(state, entry, command.lease, command.ranges, runs=command.runs)
+    record_runs(queue, spans, command.runs, holder)
     error = _error(entry, command.has_error)
-    reason = FailureReason(FAILED_TOO_OFTEN, job_records.NACKED, holder, command.reason, error).shared_by(taken)
-    return {"dead": fail(state, queue, group, taken, command.delay_ms, reason)}
+    reason = FailureReason(FAILED_TOO_OFTEN, job_records.NACKED, holder, command.reason, error).shared_by(spans)
+    return {"dead": fail(state, queue, group, spans, command.delay_ms, reason)}
 
 
 def reject(state: State, entry: Entry, command: cmd.Reject) -> Body:
     holder = holder_of(state, state.leases.get(command.lease))
-    queue, group, taken = take_from_lease(state, entry, command.lease, command.ranges, runs=command.runs)
-    record_runs(queue, taken, command.runs, holder)
-    failed = [span._replace(failures=span.failures + 1) for span in taken]
+    queue, group, spans = take_from_lease(state, entry, command.lease, command.ranges, runs=command.runs)
+    record_runs(queue, spans, command.runs, holder)
+
+    failed_spans = [span._replace(failures=span.failures + 1) for span in spans]
     error = _error(entry, command.has_error)
     text = command.error_text or command.reason
     reason = FailureReason(command.reason or "it was rejected", job_records.REJECTED, holder, text, error)
-    reason = reason.shared_by(taken)
-    for span in failed:
+    reason = reason.shared_by(spans)
+
+    for span in failed_spans:
         record_failure(state, queue, span, reason)
-    move_to_dead_letters(state, queue, group, failed, reason)
-    return {"dead": sum(span.end - span.first for span in failed)}
+    move_to_dead_letters(state, queue, group, failed_spans, reason)
+    return {"dead": sum(span.end - span.first for span in failed_spans)}
 
 
 def _error(entry: Entry, has_error: bool) -> bytes | None:
@@ -217,16 +227,18 @@ def release(state: State, entry: Entry, command: cmd.Release) -> Body:
     if (command.lease,) in state.holds.values and state.lease_holder(command.lease) == entry.session:
         end_hold(state, command.lease)
         return {}
+
     lease = state.leases.get(command.lease)
     ranges = command.ranges
     if ranges is None:  # Release every message that the lease still holds.
         ranges = tuple((span.first, span.end - span.first) for span in lease.spans) if lease is not None else ()
+
     holder = holder_of(state, lease)
-    queue, group, taken = take_from_lease(state, entry, command.lease, ranges, False, command.runs)
-    record_runs(queue, taken, command.runs, holder)
+    queue, group, spans = take_from_lease(state, entry, command.lease, ranges, False, command.runs)
+    record_runs(queue, spans, command.runs, holder)
     if command.interrupted and queue.kind == QUEUE:
-        taken = interrupt(state, queue, group, taken, command.interrupted, holder)
-    requeue(state, queue, group, taken, command.delay_ms)
+        spans = interrupt(state, queue, group, spans, command.interrupted, holder)
+    requeue(state, queue, group, spans, command.delay_ms)
     return {}
 
 
@@ -235,24 +247,26 @@ def release(state: State, entry: Entry, command: cmd.Release) -> Body:
 
 def extend(state: State, entry: Entry, command: cmd.Extend) -> Body:
     """Extend leases. The reply lists the leases that have already ended and the messages that were cancelled."""
-    ended: list[int] = []
+    lost_ids: list[int] = []
     ends_ms = entry.stamp_ms + command.lease_ms
     if command.ranges is not None:
         state.work += RANGE_WORK * len(command.ranges)
-        only = own_lease(state, entry, command.leases[0])
-        if only.split(command.ranges) is None:
-            raise not_held(only, command.ranges)
+        only_lease = own_lease(state, entry, command.leases[0])
+        if only_lease.split(command.ranges) is None:
+            raise not_held(only_lease, command.ranges)
+
     for lease_id in command.leases:
         lease = state.leases.get(lease_id)
         if lease is None and (hold := state.holds.values.get((lease_id,))) and hold.session == entry.session:
             state.changes += 1
             state.holds.put((lease_id,), hold._replace(ends_ms=ends_ms))
         elif lease is None or not state.is_held_by(lease, entry.session):
-            ended.append(lease_id)
+            lost_ids.append(lease_id)
             continue
         else:
             lease.ends_ms = ends_ms
             state.touched_queues.add(lease.queue_id)
         state.timers.append(Timer(ends_ms, lease_id, "", ""))
+
     cancelled = state.sessions[entry.session].take_cancelled(command.leases)
-    return {"lost": ended, "cancelled": cancelled}
+    return {"lost": lost_ids, "cancelled": cancelled}

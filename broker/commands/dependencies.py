@@ -51,32 +51,34 @@ def check_parents(state: State, after: Parents) -> None:
 
 
 def wait_for_parents(
-    state: State, queue: Queue, first: int, count: int, after: Parents, asked: dict[str, Any], due_ms: int
+    state: State, queue: Queue, first: int, count: int, after: Parents, properties: dict[str, Any], due_ms: int
 ) -> bool:
     """Make a batch of jobs wait for its parent jobs, which are listed in `after`.
 
     Return False if the parents have all finished and the batch can run right away.
     """
-    left = 0
-    failed = False
+    total_unfinished = 0
+    has_failed = False
     cause = ""
     child = (queue.id, first)
-    on_failure = asked.get("on_failure", CANCEL)
-    for name, start, some in after:
+    on_failure = properties.get("on_failure", CANCEL)
+
+    for name, start, parent_count in after:
         parent = state.queue(name)
-        stop = start + some
+        stop = start + parent_count
         unfinished = parent.groups[""].unfinished_between(start, stop)
-        left += unfinished
-        if not failed and on_failure == CANCEL and (outcome := _first_failed(parent, start, stop)) is not None:
-            failed = True
+        total_unfinished += unfinished
+        if not has_failed and on_failure == CANCEL and (outcome := _first_failed(parent, start, stop)) is not None:
+            has_failed = True
             cause = cause_of(state.named(parent), outcome.first, outcome.status)
         if unfinished:
             parent.dependents.add(start, stop, child, unfinished)
             state.touched_queues.add(parent.id)
-    if not left and not failed:
+
+    if not total_unfinished and not has_failed:
         return False
-    queue.waiting_batches.put((first,), WaitingBatch(first + count, left, on_failure, due_ms))
-    if failed:
+    queue.waiting_batches.put((first,), WaitingBatch(first + count, total_unfinished, on_failure, due_ms))
+    if has_failed:
         state.parent_ends.append(ParentEnd(*child, 0, True, cause))
     return True
 
@@ -97,14 +99,15 @@ def resolve_dependencies(state: State) -> None:
     for _ in range(state.step(RESOLVED_MAX)):
         if not state.parent_ends:
             return
-        queue_id, first, ended, failed, cause = state.parent_ends.popleft()
+        queue_id, first, ended_count, has_failed, cause = state.parent_ends.popleft()
         queue = state.queues.with_id(queue_id)
         batch = None if queue is None else queue.waiting_batches.pop((first,))
         if queue is None or batch is None:
             continue
+
         state.touched_queues.add(queue_id)
-        batch = batch._replace(left=batch.left - ended)
-        if failed and batch.on_failure == CANCEL:
+        batch = batch._replace(left=batch.left - ended_count)
+        if has_failed and batch.on_failure == CANCEL:
             _cancel(state, queue, first, batch.end, f"{PARENT_FAILED}: {cause}" if cause else PARENT_FAILED)
         elif batch.left <= 0:
             _release(state, queue, first, batch)
@@ -142,21 +145,21 @@ def _release(state: State, queue: Queue, first: int, batch: WaitingBatch) -> Non
 
 
 def _waiting_ranges(group: Group, first: int, end: int) -> list[PendingRange]:
-    found = []
+    ranges = []
     while first < end:
         item = group.pending.at(first)
         if item is not None and item.due_ms == AWAITING_PARENTS:
-            found.append(item)
+            ranges.append(item)
         first = first + 1 if item is None else item.end
-    return found
+    return ranges
 
 
 def forget_queue(state: State, queue: Queue) -> None:
     """Handle the deletion of a queue: batches that wait for its jobs treat those jobs as failed."""
     cause = state.named(queue) and f"the queue {queue.name} was deleted"
     is_counted = state.protocol >= LONG_LIFE_PROTOCOL
-    for child, left in queue.dependents.take_all():
-        state.parent_ends.append(ParentEnd(*child, left if is_counted else 0, True, cause))
+    for child, unfinished in queue.dependents.take_all():
+        state.parent_ends.append(ParentEnd(*child, unfinished if is_counted else 0, True, cause))
     queue.waiting_batches.clear()
     state.children.note_deleted(queue)
 
@@ -167,18 +170,27 @@ def end_orphans(state: State, entry: Entry, command: cmd.EndOrphans) -> Body:
     batch = queue.waiting_batches.values.get((command.first,))
     child = (queue.id, command.first)
     extent = queue.extents.at(command.first)
+
     if command.parent not in state.queues.deleted_parents(properties := extent.properties or {}):
         marks = {INCARNATIONS: (*properties.get(INCARNATIONS, ()), (command.parent, "deleted"))}
-        queue.extents.replace(extent, marked := extent._replace(properties=properties | marks))
+        queue.extents.replace(extent, marked_extent := extent._replace(properties=properties | marks))
         state.children.remove(queue, extent)
-        state.children.add(queue, marked)
+        state.children.add(queue, marked_extent)
+
     # If the queue was deleted before protocol 6, the batch still counts its jobs as unfinished parents.
     if batch is not None and not state.parent_ends:
-        left = 0
+        unfinished = 0
         for reference, ranges in parents_in(properties).items():
             awaited = parent.dependents.awaited.values if (parent := state.queues.get(reference[0])) else {}
-            left += sum([it.left * it.times for jobs in ranges if (it := awaited.get((*jobs, *child)))])
-        state.parent_ends.append(ParentEnd(*child, batch.left - left, False))
+            unfinished += sum(
+                [
+                    awaited_range.left * awaited_range.times
+                    for jobs in ranges
+                    if (awaited_range := awaited.get((*jobs, *child)))
+                ]
+            )
+        state.parent_ends.append(ParentEnd(*child, batch.left - unfinished, False))
+
     for first, count in command.jobs:
         cancel_range(state, queue, first, first + count, reason, keeps_messages=True)
     return {}

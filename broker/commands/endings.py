@@ -62,9 +62,9 @@ class FailureReason(NamedTuple):
 
         The full error remains in its log entry, where the outcomes of the jobs can find it.
         """
-        room = SHARED_BYTES // sum(span.end - span.first for span in spans)
-        error = self.error if self.error is None or len(self.error) <= room else b""
-        return self._replace(dead=self.dead[: max(room, REASON_LISTED_MAX)], error=error)
+        bytes_per_message = SHARED_BYTES // sum(span.end - span.first for span in spans)
+        error = self.error if self.error is None or len(self.error) <= bytes_per_message else b""
+        return self._replace(dead=self.dead[: max(bytes_per_message, REASON_LISTED_MAX)], error=error)
 
 
 def holder_of(state: State, lease: Lease | None) -> Holder:
@@ -109,20 +109,20 @@ def record_outcome(
     *,
     holder: Holder = NOBODY,
     start: int = -1,
-    each: bool = False,
+    is_per_job: bool = False,
     dead_offset: int = -1,
     message: tuple[int, int, dict[str, Any] | None] | None = None,
     runs: cmd.Runs = (),
 ) -> None:
     """Record the outcome of jobs that the current command has finished.
 
-    `start` is the index of their first result or error in the log entry's payload, and `each` says whether every job
-    has its own. `dead_offset` is their offset in the dead-letter queue.
+    `start` is the index of their first result or error in the log entry's payload, and `is_per_job` says whether every
+    job has its own. `dead_offset` is their offset in the dead-letter queue.
     """
     outcome = Outcome(
-        span.first, span.end - span.first, state.applied, start, each, status, reason, span.attempt, span.failures,
-        state.stamp_ms, dead_offset, queue.extents.at(span.first).stamp_ms, holder.since_ms, holder.owner, message,
-        runs,
+        span.first, span.end - span.first, state.applied, start, is_per_job, status, reason, span.attempt,
+        span.failures, state.stamp_ms, dead_offset, queue.extents.at(span.first).stamp_ms, holder.since_ms,
+        holder.owner, message, runs,
     )  # fmt: skip
     if queue.outcomes.add(outcome):
         state.references.add(state.applied, state.applied)
@@ -139,6 +139,7 @@ def record_cancelled(
     if state.protocol < TASKS_PROTOCOL:
         record_outcome(state, queue, span, JobStatus.CANCELLED, reason, holder=holder)
         return
+
     for extent, first, end in queue.extents.between(span.first, span.end):
         message = None
         if is_stalled or extent.size <= (queue.options.max_kept_arguments + HEADERS_BYTES) * extent.count:
@@ -215,10 +216,11 @@ def drop_oldest(state: State, queue: Queue, count: int, size: int | None) -> Non
         if options.max_messages is not None:
             excess = group.unfinished_count(queue.next) - group.leased + count - options.max_messages
         # Batches that have yet to be measured do not count, because most of their messages may have finished.
-        held = queue.sizes.bytes if state.protocol >= LONG_LIFE_PROTOCOL else queue.bytes
-        excess_bytes = 0 if size is None or options.max_bytes is None else held + size - options.max_bytes
+        stored_bytes = queue.sizes.bytes if state.protocol >= LONG_LIFE_PROTOCOL else queue.bytes
+        excess_bytes = 0 if size is None or options.max_bytes is None else stored_bytes + size - options.max_bytes
         if excess <= 0 and excess_bytes <= 0:
             return
+
         first = group.lowest_waiting(queue.next)
         if first is None:
             return
@@ -226,6 +228,7 @@ def drop_oldest(state: State, queue: Queue, count: int, size: int | None) -> Non
         end = min(extent.end, first + excess) if excess > 0 else extent.end
         if excess <= 0 and queue.sizes.knows(first):
             end = bisect_left(range(end), excess_bytes, first + 1, key=partial(queue.sizes.size, extent, first))
+
         item = group.pending.at(first)
         if item is not None:
             span = Span(first, min(end, item.end), item.attempt, item.failures)
@@ -233,5 +236,6 @@ def drop_oldest(state: State, queue: Queue, count: int, size: int | None) -> Non
         else:
             _, fresh_end = next(group.fresh(queue.next, first))
             span = Span(first, min(end, fresh_end), 0, 0)
+
         end_messages(state, queue, group, span, JobStatus.EXPIRED, "it was dropped: the queue was full")
         state.drop_unneeded(queue)

@@ -27,29 +27,33 @@ def keep_array(state: State, entry: Entry, command: cmd.KeepArray) -> Body:
     """Declare jobs as an array, or add them to an array of the same user."""
     queue = job_queue(state, command.queue)
     user = state.user_in(entry.session)
-    wanted = RangeSet()
+    offsets = RangeSet()
     for first, count in command.jobs:
-        wanted.include(first, first + count)
+        offsets.include(first, first + count)
+
     arrays = queue.arrays
-    jobs = tuple(wanted)
+    jobs = tuple(offsets)
     id = command.array
     if command.ended_ms is None and jobs[-1][1] > queue.next:
         raise NotFound(f"there is no job {queue.name}/{jobs[-1][1] - 1}", "submit the jobs first")
     if command.ended_ms is not None and queue.next:
         raise InvalidArgument(f"ended_ms is given, but {queue.name} has jobs", "import arrays before their jobs")
+
     # With a very short `result_ttl`, the array may have expired between two requests.
-    if (known := arrays.get(id)) is None or known.user != user:
+    if (existing := arrays.get(id)) is None or existing.user != user:
         id = entry.index
         if command.ended_ms is None:
-            for other in next(arrays.along(*jobs[0])).ids:
-                if arrays[other][:2] == (user, jobs):
-                    _limit(state, queue, other, command.max_dead)
-                    return {"array": other}
+            for other_id in next(arrays.along(*jobs[0])).ids:
+                if arrays[other_id][:2] == (user, jobs):
+                    _limit(state, queue, other_id, command.max_dead)
+                    return {"array": other_id}
+
     if command.ended_ms is None:  # The exporting broker has applied the limits already.
-        parts = [*islice((part for some in jobs for part in arrays.along(*some)), RANGES_MAX + 1)]
-        shared = {part.ids for part in parts if len(part.ids) >= ARRAYS_OF_JOB_MAX}
-        if len(parts) > RANGES_MAX or any(all(arrays[other].left for other in ids) for ids in shared):
+        parts = [*islice((part for job_range in jobs for part in arrays.along(*job_range)), RANGES_MAX + 1)]
+        crowded_ids = {part.ids for part in parts if len(part.ids) >= ARRAYS_OF_JOB_MAX}
+        if len(parts) > RANGES_MAX or any(all(arrays[other_id].left for other_id in ids) for ids in crowded_ids):
             raise LimitReached("these jobs belong to too many other arrays", "raise the queue's result_ttl instead")
+
     if command.ended_ms:
         ended_ms = min(state.stamp_ms, max(1, command.ended_ms - state.clock.offset_ms))
         arrays.add(id, user, jobs, ended_ms, lambda first, end: 0)
@@ -63,8 +67,8 @@ def keep_array(state: State, entry: Entry, command: cmd.KeepArray) -> Body:
 def _limit(state: State, queue: Queue, id: int, max_dead: int) -> None:
     """Let an array stop at `max_dead` dead jobs, including those that have died already."""
     if max_dead:
-        outcomes = (it for some in queue.arrays[id].jobs for it in queue.outcomes.between(*some))
-        lives = max_dead - sum([it.count for it in outcomes if it.status == JobStatus.DEAD])
+        outcomes = (outcome for job_range in queue.arrays[id].jobs for outcome in queue.outcomes.between(*job_range))
+        lives = max_dead - sum([outcome.count for outcome in outcomes if outcome.status == JobStatus.DEAD])
         queue.arrays.set_lives(id, max(0, lives))
         state.stopping += [(queue, id)] * (lives <= 0)
         state.touched_queues.add(queue.id)
@@ -78,21 +82,21 @@ def stop_arrays(state: State) -> None:
     while state.stopping:
         queue, id = state.stopping.pop()
         array = queue.arrays[id]
-        for first, end, user in [part for some in array.jobs for part in queue.submitters.users(*some)]:
+        for first, end, user in [part for job_range in array.jobs for part in queue.submitters.users(*job_range)]:
             if user == array.user and first < queue.next:
                 cancel_range(state, queue, first, min(end, queue.next), TOO_MANY_DEAD, keeps_messages=True)
 
 
 def keep_sent(state: State, entry: Entry, batches: Sequence[cmd.AppendMessages], offsets: Sequence[int]) -> None:
     """Declare the jobs that this entry has just appended at `offsets` as one array for each queue."""
-    sent: dict[str, list[Range]] = {}
+    jobs_by_queue: dict[str, list[Range]] = {}
     if state.protocol >= RESULTS_PROTOCOL:
         for batch, first in zip(batches, offsets, strict=True):
-            sent.setdefault(batch.queue, []).append((first, first + batch.count))
-    for name, jobs in sent.items():
+            jobs_by_queue.setdefault(batch.queue, []).append((first, first + batch.count))
+    for name, jobs in jobs_by_queue.items():
         if jobs[-1][1] - jobs[0][0] > 1 and (queue := state.queue(name)).kind == QUEUE:
-            left = queue.groups[""].unfinished_between
-            queue.arrays.add(entry.index, state.user_in(entry.session), jobs, state.stamp_ms, left)
+            count_unfinished = queue.groups[""].unfinished_between
+            queue.arrays.add(entry.index, state.user_in(entry.session), jobs, state.stamp_ms, count_unfinished)
 
 
 def forget_arrays(state: State, entry: Entry, command: cmd.ForgetArrays) -> Body:

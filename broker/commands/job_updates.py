@@ -33,10 +33,11 @@ def progress(state: State, entry: Entry, command: cmd.Progress) -> Body:
         record_runs(queue, parts[0], command.runs, holder_of(state, lease), state.stamp_ms)
     if command.progress is None:
         return {}
+
     change = job_records.with_progress((command.progress, command.text, entry.stamp_ms))
     queue.job_records.change(command.offset, command.offset + 1, change)
-    more = {"progress": command.progress} | ({"text": command.text} if command.text else {})
-    state.emit("job.progress", queue.name, command.offset, 1, **more)
+    event_fields = {"progress": command.progress} | ({"text": command.text} if command.text else {})
+    state.emit("job.progress", queue.name, command.offset, 1, **event_fields)
     return {}
 
 
@@ -46,14 +47,18 @@ def start_jobs(state: State, entry: Entry, command: cmd.StartJobs) -> Body:
     if lease is None or not state.is_held_by(lease, entry.session):
         raise LeaseLost(f"lease {command.lease} is not held", "it has ended, or is another session's")
     queue = _touch_queue(state, lease)
+
     started: list[int] = []
     for span in lease.spans:
         runs = within(command.runs, span.first, span.end)
-        offsets = [at for first, count, *_ in runs for at in range(first, first + count) if at not in lease.running]
+        offsets = [
+            offset for first, count, *_ in runs for offset in range(first, first + count) if offset not in lease.running
+        ]
         for _, adjacent in groupby(enumerate(offsets), lambda pair: pair[1] - pair[0]):
             pairs = [*adjacent]
             _record_start(state, queue, pairs[0][1], len(pairs), span.attempt)
         started += offsets
+
     lease.running = lease.running.union(started)
     record_runs(queue, lease.spans, command.runs, holder_of(state, lease), state.stamp_ms)
     return {}
@@ -78,6 +83,7 @@ def _running_job(state: State, entry: Entry, lease_id: int, offset: int) -> Queu
             f"lease {lease_id} does not hold message {offset}",
             "it has ended, or is another session's, or the message was settled or cancelled",
         )
+
     queue = _touch_queue(state, lease)
     if offset not in lease.running:
         lease.running |= {offset}
@@ -115,6 +121,7 @@ def save(state: State, entry: Entry, command: cmd.SaveValue) -> Body:
             f"lease {command.lease} does not hold job {queue.name}/{offset}",
             "the lease has ended and another consumer may have the job, or the job was cancelled",
         )
+
     record = queue.job_records.at(offset)
     name = command.name
     saved = SavedValues(offset, ()) if record is None or record.saved is None else record.saved
@@ -124,26 +131,29 @@ def save(state: State, entry: Entry, command: cmd.SaveValue) -> Body:
                 f"job {queue.name}/{offset} has saved {SAVED_MAX} values", "combine several values into one"
             )
         saved = saved._replace(names=(*saved.names, name))
+
     if queue.has_properties and SAVED_VALUES in (queue.extents.at(offset).properties or ()):
         saved = saved._replace(stamp_ms=state.stamp_ms)
     if record is None or record.saved != saved or record.interruptions:
         queue.job_records.change(offset, offset + 1, job_records.with_saved(saved))
         state.touched_queues.add(queue.id)
+
     run = record.runs[-1] if record is not None and record.runs and state.protocol >= RESULTS_PROTOCOL else None
     if run is not None and run.open_ms >= lease.since_ms and not name.startswith("penstock."):
         saved_us = Run._make(run.run).took_us + 1000 * (state.stamp_ms - run.open_ms)
         queue.job_records.change(offset, offset + 1, job_records.with_run(run._replace(saved_us=saved_us)))
         state.touched_queues.add(queue.id)
+
     state.save_value(queue, saved, name, unpack_payload(entry.payload)[0][0])
     return {}
 
 
 def set_watch(state: State, entry: Entry, command: cmd.SetWatch) -> Body:
     table = state.tables.get(NOTICES) or state.new_table(NOTICES, Options())
-    before = table.stored(command.key)
+    old_row = table.stored(command.key)
     if not command.is_on:
-        state.replace_row(table, command.key, before, None)
-    elif before is None:
+        state.replace_row(table, command.key, old_row, None)
+    elif old_row is None:
         state.replace_row(table, command.key, None, Row(unpack_payload(entry.payload)[0][0], entry.index, entry.index))
     return {}
 
@@ -176,22 +186,31 @@ def forget_jobs(state: State, entry: Entry, command: cmd.ForgetJobs) -> Body:
     has_ended = queue.groups[""].has_ended
     if command.count == 1 and not has_ended(first):
         raise InvalidArgument(f"job {queue.name}/{first} has not ended", "cancel it first")
+
     session = state.sessions.get(entry.session)
     if session is not None:
         session.drop_calls(queue.name, lambda offset: first <= offset < end and has_ended(offset))
+
     # Jobs that were acked without a result, or are already forgotten, have no outcome.
-    found = list(queue.outcomes.between(first, end))
-    held = queue.outcomes.held
-    body = {"forgotten": sum([outcome.count for outcome in found])}
-    if command.held or held.total:
+    outcomes = list(queue.outcomes.between(first, end))
+    held_jobs = queue.outcomes.held
+    body = {"forgotten": sum([outcome.count for outcome in outcomes])}
+    if command.held or held_jobs.total:
         state.touched_queues.add(queue.id)
         needed = RangeSet((start, start + count) for start, count in command.held)
-        for jobs in [*held.within(first, end)]:
-            held.cut(*jobs)
-        for jobs in (jobs for it in found for jobs in needed.within(it.first, it.first + it.count)):
-            held.add(*jobs)
-        found = [it.part(*jobs) for it in found for jobs in needed.gaps(it.first, it.first + it.count)]
-        body["held"] = body["forgotten"] - sum([outcome.count for outcome in found])
-    if found:
-        state.forget_outcomes(queue, found)
+        for jobs in [*held_jobs.within(first, end)]:
+            held_jobs.cut(*jobs)
+        for jobs in (
+            jobs for outcome in outcomes for jobs in needed.within(outcome.first, outcome.first + outcome.count)
+        ):
+            held_jobs.add(*jobs)
+        outcomes = [
+            outcome.part(*jobs)
+            for outcome in outcomes
+            for jobs in needed.gaps(outcome.first, outcome.first + outcome.count)
+        ]
+        body["held"] = body["forgotten"] - sum([outcome.count for outcome in outcomes])
+
+    if outcomes:
+        state.forget_outcomes(queue, outcomes)
     return body

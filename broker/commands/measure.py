@@ -22,15 +22,15 @@ def weights_of(state: State, bodies: Sequence[bytes], headers: Headers) -> Weigh
     """Return the sizes of the parts of each message."""
     state.work += len(bodies)
     weights = []
-    seen = set[str]()
+    seen_ids = set[str]()
     for body, header in zip(bodies, headers or [None] * len(bodies), strict=True):
-        listed = 0
+        values_size = 0
         if header:
             for id in listed_in(header):
-                if id not in seen and (value := state.values.get(id)) is not None and not value.is_code:
-                    listed += value.size
-                seen.add(id)
-        weights.append((inline_size(body), len(packb(header)) if header else 0, listed))
+                if id not in seen_ids and (value := state.values.get(id)) is not None and not value.is_code:
+                    values_size += value.size
+                seen_ids.add(id)
+        weights.append((inline_size(body), len(packb(header)) if header else 0, values_size))
     return weights
 
 
@@ -42,8 +42,11 @@ def shares_of(total: int, weights: Weights) -> list[int]:
     """
     totals = [0] * (len(weights) + 1)
     for column in (*zip(*weights, strict=True), [total] * len(weights)):
-        if part := min(total - totals[-1], whole := sum(column)):
-            totals = [old + part * new // whole for old, new in zip(totals, accumulate(column, initial=0), strict=True)]
+        if part := min(total - totals[-1], column_total := sum(column)):
+            totals = [
+                old_total + part * running_sum // column_total
+                for old_total, running_sum in zip(totals, accumulate(column, initial=0), strict=True)
+            ]
     return [high - low for low, high in pairwise(totals)]
 
 

@@ -34,12 +34,14 @@ def move(state: State, entry: Entry, command: cmd.Move) -> Body:
         raise InvalidArgument(
             f"target is {target.name}, the queue that the messages are already in", "name another queue"
         )
+
     parts = oldest_ready(state, queue, command.limit)
     make_room_for(state, target, parts, may_drop=True)
     first = target.next
     count = sum([stop - start for _, start, stop in parts])
     for _, start, stop in parts:
         hand_over(state, queue, target, start, stop)
+
     if parts:
         state.emit("job.queued", target.name, first, count, moved_from=queue.name)
         state.wake(queue)
@@ -52,12 +54,12 @@ def oldest_ready(state: State, queue: Queue, limit: int) -> list[QueuePart]:
     group = queue.groups[""]
     pending = group.pending.ready_ranges(state.stamp_ms, blocked=True)
     parts: list[QueuePart] = []
-    left = limit
+    remaining = limit
     for start, stop in merge(((item.first, item.end) for item in pending), group.fresh(queue.next)):
-        stop = min(stop, start + left)
-        left -= stop - start
+        stop = min(stop, start + remaining)
+        remaining -= stop - start
         parts.append((queue, start, stop))
-        if not left:
+        if not remaining:
             break
     return parts
 
@@ -71,11 +73,13 @@ def make_room_for(state: State, target: Queue, parts: list[QueuePart], may_drop:
     count = size = 0
     # No message is dropped because of an estimate.
     takes_estimates = target.options.overflow != DROP_OLDEST or not state.counts_sizes(target)
+
     for queue, start, stop in parts:
         for extent, first, end in queue.extents.between(start, stop):
             count += end - first
             if takes_estimates or queue.sizes.is_exact(extent, first, end):
                 size += queue.sizes.size(extent, first, end)
+
     if count and may_drop:
         make_room(state, target, count, size)
     elif count:
@@ -88,59 +92,63 @@ def hand_over(state: State, queue: Queue, target: Queue, start: int, stop: int, 
     Returns the offset of the first message in `target`. If `is_fresh` is true, dead jobs that return to their original
     queue lose their saved values.
     """
-    new = target.next
+    first_offset = target.next
     for span in list(take_waiting(state, queue, start, stop)):
-        place = target.next
+        span_offset = target.next
         for extent, first, end in queue.extents.between(span.first, span.end):
             headers = _headers_for(target, extent.extra_headers, first - extent.first, is_fresh)
-            at = append_shared(state, target, queue, extent, first, end, headers)
+            extent_offset = append_shared(state, target, queue, extent, first, end, headers)
             priority = (extent.properties or {}).get("priority", 0)
             if priority and not target.options.ordered_by:
-                item = PendingRange(at, at + end - first, 0, 0, priority, READY, NEVER)
+                item = PendingRange(extent_offset, extent_offset + end - first, 0, 0, priority, READY, NEVER)
                 target.groups[""].add_pending(item)
             if queue.name.endswith(DEAD_SUFFIX):
-                _record_retry(state, extent, first, end, target, at, is_fresh)
+                _record_retry(state, extent, first, end, target, extent_offset, is_fresh)
+
         if not queue.name.endswith(DEAD_SUFFIX):
-            record_outcome(state, queue, span, JobStatus.CANCELLED, f"it was moved to {target.name}/{place}")
+            record_outcome(state, queue, span, JobStatus.CANCELLED, f"it was moved to {target.name}/{span_offset}")
         queue.job_records.drop(span.first, span.end)
         state.finish(queue, queue.groups[""], span.first, span.end, JobStatus.CANCELLED)
-    return new
+    return first_offset
 
 
-def _headers_for(target: Queue, headers: dict[str, Any] | None, by: int, is_fresh: bool) -> dict[str, Any] | None:
+def _headers_for(target: Queue, headers: dict[str, Any] | None, shift: int, is_fresh: bool) -> dict[str, Any] | None:
     """Return the headers that a message keeps when it moves to `target`."""
     if headers is None:
         return None
     if headers.get(ORIGIN_QUEUE) == target.name:
-        return headers_of_retried(headers, by, is_fresh) or None
-    return headers_at(headers, by)
+        return headers_of_retried(headers, shift, is_fresh) or None
+    return headers_at(headers, shift)
 
 
 def _record_retry(
-    state: State, letters: Extent, first: int, end: int, target: Queue, place: int, is_fresh: bool
+    state: State, letters: Extent, first: int, end: int, target: Queue, new_offset: int, is_fresh: bool
 ) -> None:
-    """Record that the dead letters [first, end) are retried as new jobs in `target`, starting at offset `place`.
+    """Record that the dead letters [first, end) are retried as new jobs in `target`, starting at offset `new_offset`.
 
-    The note goes into the records of the original dead jobs. If `target` is their original queue and `is_fresh` is
+    This is stored in the records of the original dead jobs. If `target` is their original queue and `is_fresh` is
     false, the new jobs inherit the dead jobs' saved values.
     """
     headers = letters.extra_headers or {}
     queue = state.queues.get(headers.get(ORIGIN_QUEUE, ""))
     if queue is None or queue.kind != QUEUE:
         return
-    job = headers[ORIGIN_OFFSET] + first - letters.first
-    for outcome in queue.outcomes.between(job):
-        start = max(job, outcome.first)
-        stop = min(job + end - first, outcome.first + outcome.count)
+
+    dead_job = headers[ORIGIN_OFFSET] + first - letters.first
+    for outcome in queue.outcomes.between(dead_job):
+        start = max(dead_job, outcome.first)
+        stop = min(dead_job + end - first, outcome.first + outcome.count)
         if start >= stop:
             return
         # The dead letters may come from a deleted queue with the same name, in which case they belong to other jobs.
-        if outcome.dead_offset >= 0 and outcome.dead_offset - outcome.first == first - job:
-            taken: dict[int, SavedValues] | None = {} if target is queue and not is_fresh else None
-            queue.job_records.change(start, stop, with_retry(target.name, place - job, taken))
+        if outcome.dead_offset >= 0 and outcome.dead_offset - outcome.first == first - dead_job:
+            inherited: dict[int, SavedValues] | None = {} if target is queue and not is_fresh else None
+            queue.job_records.change(start, stop, with_retry(target.name, new_offset - dead_job, inherited))
             if target is queue:
-                queue.arrays.add_retries(start, stop, place - job, state.stamp_ms, queue.groups[""].unfinished_between)
-            for offset, saved in (taken or {}).items():
-                offset += place - job
+                queue.arrays.add_retries(
+                    start, stop, new_offset - dead_job, state.stamp_ms, queue.groups[""].unfinished_between
+                )
+            for offset, saved in (inherited or {}).items():
+                offset += new_offset - dead_job
                 queue.job_records.change(offset, offset + 1, with_saved(saved))
             state.touched_queues.add(queue.id)

@@ -15,20 +15,20 @@ def note_pool(state: State, entry: Entry, command: cmd.NotePool) -> Body:
     session = state.sessions.get(command.session)
     now_ms = state.clock.at(state.stamp_ms)
     if session is not None:
-        earlier = state.pools.end(session.id, now_ms, RESIZED)
+        previous_period = state.pools.end(session.id, now_ms, RESIZED)
         period = Period(session.id, session.client[:OWNER_MAX], *command[1:-1], now_ms, defaults=command.defaults)
         state.pools.begin(entry.index, period)
-        if earlier is None:
+        if previous_period is None:
             _emit(state, "started", period)
     return {}
 
 
 def drain_pools(state: State, entry: Entry, command: cmd.DrainPools) -> Body:
-    drains = {Drain(*each) for each in command.drains}
+    drains = {Drain(*fields) for fields in command.drains}
     state.pools.drains = state.pools.drains | drains if command.is_drained else state.pools.drains - drains
     for queue, _, _ in command.drains:
         state.wake_group(queue, "")
-    return {"host": command.drains[0][1], "queues": sorted({it.queue for it in drains})}
+    return {"host": command.drains[0][1], "queues": sorted({drain.queue for drain in drains})}
 
 
 def lose_pool(state: State, entry: Entry, command: cmd.LosePool) -> Body:
@@ -36,12 +36,12 @@ def lose_pool(state: State, entry: Entry, command: cmd.LosePool) -> Body:
     return {}
 
 
-def end_pool(state: State, session: int, stamp_ms: int, how: str) -> None:
+def end_pool(state: State, session: int, stamp_ms: int, ending: str) -> None:
     """Record that the pool of this session has stopped or was lost. Do nothing if the session is not a pool."""
-    if (period := state.pools.end(session, state.clock.at(stamp_ms), how)) is not None:
-        _emit(state, how, period)
+    if (period := state.pools.end(session, state.clock.at(stamp_ms), ending)) is not None:
+        _emit(state, ending, period)
 
 
-def _emit(state: State, what: str, period: Period) -> None:
+def _emit(state: State, event: str, period: Period) -> None:
     # The event names one of the pool's queues, so that the users of that queue may see it.
-    state.emit(f"pool.{what}", period.queues[0], pool=period.name, host=period.host, ranks=period.ranks)
+    state.emit(f"pool.{event}", period.queues[0], pool=period.name, host=period.host, ranks=period.ranks)

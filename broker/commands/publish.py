@@ -70,6 +70,7 @@ def append(
     if queue.kind == QUEUE and queue.groups[""].kinds.names != [command.kinds]:
         user = user_of(submitter or state.submitter_of(entry.session))
         queue.groups[""].check_kinds(queue.next, command.kinds, user, state.protocol)
+
     bodies = Bodies(entry_index or entry.index, 0, command.count)
     first = add(state, entry, queue, command, bodies, headers, submitter)
     if command.properties is not None and "array" in command.properties:
@@ -101,33 +102,49 @@ def add(
     options = queue.options
     count = batch.count
     size = batch.size
-    asked = batch.properties
+    properties = batch.properties
     is_limited = options.max_messages is not None or options.max_bytes is not None
     if is_limited:
         make_room(state, queue, count, size, may_exceed)
+
     if queue.task_options:
-        asked = with_priority(queue, batch.kinds, asked)
-    kept = None if asked is None else kept_properties(asked, state) or None
-    if kept is not None and "after" in kept:
-        parents = {name: it for name, _, _ in kept["after"] if (it := state.queue(name).incarnation)}
+        properties = with_priority(queue, batch.kinds, properties)
+    stored_properties = None if properties is None else kept_properties(properties, state) or None
+    if stored_properties is not None and "after" in stored_properties:
+        parents = {
+            name: incarnation
+            for name, _, _ in stored_properties["after"]
+            if (incarnation := state.queue(name).incarnation)
+        }
         if parents:
-            kept[INCARNATIONS] = tuple(parents.items())
-    if asked is not None and SAVED_VALUES in asked:
-        headers = take_over(state, queue, asked, state.user_in(entry.session)) or headers
+            stored_properties[INCARNATIONS] = tuple(parents.items())
+    if properties is not None and SAVED_VALUES in properties:
+        headers = take_over(state, queue, properties, state.user_in(entry.session)) or headers
+
     keys = batch.keys if options.ordered_by else None
     first = queue.next
     (index, start, total) = bodies
-    extent = Extent(first, count, index, start, total, size, entry.stamp_ms, batch.plain, headers, kept, keys)
+    extent = Extent(
+        first, count, index, start, total, size, entry.stamp_ms, batch.plain, headers, stored_properties, keys
+    )
     state.append(queue, extent, submitter or state.submitter_of(entry.session), batch.kinds)
     if is_limited and state.counts_sizes(queue):
         queue.measure(extent, sizes_in(state, entry, start, count, size))
+
     if queue.kind == QUEUE:
         state.emit("job.queued", queue.name, first, count)
-        if asked is not None:
+        if properties is not None:
             until_ms = state.stamp_ms + options.unique_ms
-            for at, id in enumerate(asked.get("ids", ())):
-                queue.message_ids.put(id, KnownId(first + at, until_ms, until_ms))
-            place(state, queue, Span(first, first + count, 0, 0), asked, (kept or {}).get("expires_ms", NEVER))
+            for position, id in enumerate(properties.get("ids", ())):
+                queue.message_ids.put(id, KnownId(first + position, until_ms, until_ms))
+            place(
+                state,
+                queue,
+                Span(first, first + count, 0, 0),
+                properties,
+                (stored_properties or {}).get("expires_ms", NEVER),
+            )
+
     if is_limited and options.overflow == DROP_OLDEST:
         # If the batch is larger than the queue's limit, only its last messages are kept.
         drop_oldest(state, queue, 0, None)
@@ -146,24 +163,24 @@ def add_all(state: State, entry: Entry, batches: list[cmd.AppendMessages], bodie
     return offsets
 
 
-def check(state: State, queue: Queue, asked: dict[str, Any]) -> None:
+def check(state: State, queue: Queue, properties: dict[str, Any]) -> None:
     """Check that the queue or topic accepts messages with these properties.
 
     Raises InvalidArgument, AlreadyExists or NotFound.
     """
     if queue.kind != QUEUE:
         for name in OF_QUEUES:
-            if name in asked:
+            if name in properties:
                 raise InvalidArgument(f"{name} is for queues", f"{queue.name} is a topic: leave it out")
-    if queue.options.ordered_by and asked.get("priority"):
+    if queue.options.ordered_by and properties.get("priority"):
         raise InvalidArgument(
             f"queue {queue.name} is ordered by key, a priority would break the order", "leave priority out"
         )
-    for id in asked.get("ids", ()):
+    for id in properties.get("ids", ()):
         if (offset := holder_of(state, queue, id)) is not None:
             job = f"{queue.name}/{offset}"
             raise AlreadyExists(f"the id {id!r} belongs to job {job}", "use that job, or choose another id", job)
-    check_parents(state, asked.get("after", ()))
+    check_parents(state, properties.get("after", ()))
 
 
 def holder_of(state: State, queue: Queue, id: str) -> int | None:
@@ -174,55 +191,57 @@ def holder_of(state: State, queue: Queue, id: str) -> int | None:
     return known_id.offset
 
 
-def kept_properties(asked: dict[str, Any], state: State) -> dict[str, Any]:
+def kept_properties(properties: dict[str, Any], state: State) -> dict[str, Any]:
     """Return the message properties that are still needed after publishing."""
-    kept = {name: asked[name] for name in KEPT if name in asked}
-    if "ttl_ms" in asked:
-        kept["expires_ms"] = state.stamp_ms + asked["ttl_ms"]
-    if "after" in asked:
-        kept["after"] = asked["after"]
-    if ("after" in asked or "on_failure" in asked) and state.protocol >= RESULTS_PROTOCOL:
-        kept["on_failure"] = asked.get("on_failure", CANCEL)  # A copy of the job needs it.
-    return kept
+    stored = {name: properties[name] for name in KEPT if name in properties}
+    if "ttl_ms" in properties:
+        stored["expires_ms"] = state.stamp_ms + properties["ttl_ms"]
+    if "after" in properties:
+        stored["after"] = properties["after"]
+    if ("after" in properties or "on_failure" in properties) and state.protocol >= RESULTS_PROTOCOL:
+        stored["on_failure"] = properties.get("on_failure", CANCEL)  # A copy of the job needs it.
+    return stored
 
 
-def place(state: State, queue: Queue, new: Span, asked: dict[str, Any], expires_ms: int) -> None:
+def place(state: State, queue: Queue, span: Span, properties: dict[str, Any], expires_ms: int) -> None:
     """Add new messages to the queue's pending set if they cannot simply be delivered in offset order.
 
     This applies to messages that have a priority, a delay, a TTL or parent jobs, or were delivered before.
     """
-    first, end, attempt, failures = new
-    priority = asked.get("priority", 0)
-    after = asked.get("after")
-    dues = _due_times(asked, state, end - first)
-    if not (priority or after or expires_ms or attempt or any(dues)):
+    first, end, attempt, failures = span
+    priority = properties.get("priority", 0)
+    after = properties.get("after")
+    due_times = _due_times(properties, state, end - first)
+    if not (priority or after or expires_ms or attempt or any(due_times)):
         return
-    if after is not None and wait_for_parents(state, queue, first, end - first, after, asked, dues[0]):
-        dues = [AWAITING_PARENTS] * (end - first)
+
+    if after is not None and wait_for_parents(state, queue, first, end - first, after, properties, due_times[0]):
+        due_times = [AWAITING_PARENTS] * (end - first)
     group = queue.groups[""]
-    for due_ms, same in groupby(dues):  # Adjacent messages with the same due time share one range.
-        end = first + sum(1 for _ in same)
+    for due_ms, adjacent in groupby(due_times):  # Adjacent messages with the same due time share one range.
+        end = first + sum(1 for _ in adjacent)
         group.add_pending(PendingRange(first, end, attempt, failures, priority, due_ms, expires_ms))
         first = end
     state.set_group_timer(queue, group, state.stamp_ms)
 
 
-def _due_times(asked: dict[str, Any], state: State, count: int) -> list[int]:
+def _due_times(properties: dict[str, Any], state: State, count: int) -> list[int]:
     """Return the time at which each message may be delivered, or READY if it may be delivered immediately.
 
     Delays are measured in log time, which changes of the system clock do not affect. Absolute due times follow the wall
     clock.
     """
     stamp_ms = state.stamp_ms
-    if "delay_ms" in asked:
-        delays = asked["delay_ms"]
+    if "delay_ms" in properties:
+        delays = properties["delay_ms"]
         if isinstance(delays, int):
             return [stamp_ms + delays if delays else READY] * count
         return [stamp_ms + delay if delay else READY for delay in delays]
-    due = asked.get("due_ms", READY)
-    dues = [due] * count if isinstance(due, int) else due
+
+    requested_ms = properties.get("due_ms", READY)
+    due_times = [requested_ms] * count if isinstance(requested_ms, int) else requested_ms
     wall_ms = max(READY, state.clock.at(stamp_ms))  # The wall clock may be set to a date before 1970.
-    return [MOMENT + due_ms if due_ms > wall_ms else READY for due_ms in dues]
+    return [MOMENT + due_ms if due_ms > wall_ms else READY for due_ms in due_times]
 
 
 def forget_ids(state: State, entry: Entry, command: cmd.ForgetIds) -> Body:

@@ -36,9 +36,9 @@ def reclaim(state: State, entry: Entry, command: cmd.Reclaim) -> Body:
 def _restore(state: State, entry: Entry, queue: Queue, command: cmd.Reclaim) -> Lease | None:
     group = queue.groups[""]
     session = state.sessions[entry.session]
-    taken = []
+    reclaimed = []
     # A pull that was under way when the lease ended may have brought the consumer its own jobs again.
-    newer = {
+    newer_leases = {
         offset: (lease, span)
         for lease in state.leases_of(queue)
         if lease.session == session.id and lease.id > command.lease
@@ -46,25 +46,28 @@ def _restore(state: State, entry: Entry, queue: Queue, command: cmd.Reclaim) -> 
         if span.attempt > 1
         for offset in range(span.first, span.end)
     }
-    state.work += len(newer) + (len(state.leases) >> 4)
+    state.work += len(newer_leases) + (len(state.leases) >> 4)
+
     for first, count, attempt, failures in command.jobs:
         for start, stop, record in [*queue.job_records.along(first, first + count)]:
-            if last := _last_expired(record, session, attempt):
-                found = _take(state, queue, range(start, stop), last, command.lease, newer)
+            if last_attempt := _last_expired(record, session, attempt):
+                spans = _take(state, queue, range(start, stop), last_attempt, command.lease, newer_leases)
                 # The consumer has survived, so the end of its lease was no failure of the job.
-                taken += [span._replace(failures=min(span.failures, failures)) for span in found]
-    if not taken:
+                reclaimed += [span._replace(failures=min(span.failures, failures)) for span in spans]
+    if not reclaimed:
         return None
-    taken.sort()
-    for span in taken:
+
+    reclaimed.sort()
+    for span in reclaimed:
         group.leased += span.end - span.first
         if group.suspects is not None:
             group.suspects.forget(span.first, span.end)
         state.emit("job.leased", queue.name, span.first, span.end - span.first, attempt=span.attempt)
     group.suspects = group.suspects or None
     group.pending.shares = None  # A fair queue counts its tenants' jobs again.
+
     ends_ms = entry.stamp_ms + command.lease_ms
-    lease = Lease(command.lease, queue.id, group, session.id, entry.sequence, taken, ends_ms, entry.stamp_ms)
+    lease = Lease(command.lease, queue.id, group, session.id, entry.sequence, reclaimed, ends_ms, entry.stamp_ms)
     state.add_lease(lease)
     state.timers.append(Timer(ends_ms, lease.id, queue.name, group.name))
     state.touched_queues.add(queue.id)
@@ -73,22 +76,24 @@ def _restore(state: State, entry: Entry, queue: Queue, command: cmd.Reclaim) -> 
 
 def _last_expired(record: JobRecord | None, session: Session, attempt: int) -> int:
     """Return the last recorded attempt if every attempt from `attempt` on expired with this consumer, and else 0."""
-    since = [each for each in record.failures if each.attempt >= attempt] if record else []
-    attempts = {each.attempt for each in since}
-    is_own = all((each.how, each.owner) == (EXPIRED, session.client[:OWNER_MAX]) for each in since)
-    return max(attempts) if since and is_own and len(attempts) == max(attempts) - attempt + 1 else 0
+    failures = [failure for failure in record.failures if failure.attempt >= attempt] if record else []
+    attempts = {failure.attempt for failure in failures}
+    is_same_consumer = all(
+        (failure.how, failure.owner) == (EXPIRED, session.client[:OWNER_MAX]) for failure in failures
+    )
+    return max(attempts) if failures and is_same_consumer and len(attempts) == max(attempts) - attempt + 1 else 0
 
 
 def _take(
-    state: State, queue: Queue, offsets: range, attempt: int, lease_id: int, newer: dict[int, tuple[Lease, Span]]
+    state: State, queue: Queue, offsets: range, attempt: int, lease_id: int, newer_leases: dict[int, tuple[Lease, Span]]
 ) -> Iterator[Span]:
-    """Take the jobs that have waited since this attempt, or whose next attempt is in one of the `newer` leases."""
+    """Take the jobs that have waited since this attempt, or whose next attempt is in one of `newer_leases`."""
     pending = queue.groups[""].pending
     offset = offsets.start
     while offset < offsets.stop:
         state.work += RANGE_WORK
         item = pending.at(offset)
-        (lease, span) = newer.get(offset, (None, None))
+        (lease, span) = newer_leases.get(offset, (None, None))
         end = min(offsets.stop, item.end if item else span.end if span else offset + 1)
         # A job that is younger than the lease belongs to a new queue with the same name.
         if (item or span) and queue.extents.at(offset).entry_index < lease_id:

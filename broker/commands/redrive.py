@@ -98,6 +98,7 @@ def _find(queue: Queue, dead_queues: list[Queue], dead_offset: int, offset: int)
         group = dead_queue.groups[""]
         if not dead_queue.dropped <= dead_offset < dead_queue.next or group.has_ended(dead_offset):
             continue
+
         extent = dead_queue.extents.at(dead_offset)
         headers = extent.extra_headers or {}
         if headers.get(ORIGIN_QUEUE) != queue.name or _origin(extent, dead_offset) != offset:
@@ -161,27 +162,28 @@ def _submit_again(state: State, queue: Queue, letters: list[DeadLetters], is_fre
     If `is_fresh` is true, the new jobs start without the saved values. Raises QueueFull without changing anything.
     """
     # Dead letters that are already in the target queue need no additional space.
-    others = [(it.queue, it.first, it.end) for it in letters if it.queue is not queue]
-    make_room_for(state, queue, others, may_drop=len(others) == len(letters))
+    incoming = [(letter.queue, letter.first, letter.end) for letter in letters if letter.queue is not queue]
+    make_room_for(state, queue, incoming, may_drop=len(incoming) == len(letters))
     # The retried ranges of jobs, each as [offset of the first dead job, count, offset of the first new job].
     retried: list[list[int]] = []
     for dead_queue, first, end, origin in letters:
-        new = hand_over(state, dead_queue, queue, first, end, is_fresh)
-        last = retried[-1] if retried else [0, 0, 0]
-        if last[1] and (last[0] + last[1], last[2] + last[1]) == (origin, new):
-            last[1] += end - first
+        new_offset = hand_over(state, dead_queue, queue, first, end, is_fresh)
+        previous = retried[-1] if retried else [0, 0, 0]
+        if previous[1] and (previous[0] + previous[1], previous[2] + previous[1]) == (origin, new_offset):
+            previous[1] += end - first
         else:
-            retried.append([origin, end - first, new])
+            retried.append([origin, end - first, new_offset])
+
     _clean_up(state, letters)
-    for old, some, new in retried:
-        state.emit("job.queued", queue.name, new, some, retry_of=old)
-    count = sum(some for _, some, _ in retried)
+    for old_offset, job_count, new_offset in retried:
+        state.emit("job.queued", queue.name, new_offset, job_count, retry_of=old_offset)
+    count = sum(job_count for _, job_count, _ in retried)
     return with_incarnation({"offset": retried[0][2] if retried else None, "count": count, "retried": retried}, queue)
 
 
 def _clean_up(state: State, letters: list[DeadLetters]) -> None:
     """Drop the storage that the dead-letter queues no longer need after `letters` were removed."""
-    for dead_queue in {it.queue.id: it.queue for it in letters}.values():
+    for dead_queue in {letter.queue.id: letter.queue for letter in letters}.values():
         state.drop_unneeded(dead_queue)
 
 
@@ -192,17 +194,18 @@ def retry_group(state: State, entry: Entry, command: cmd.RetryGroup) -> Body:
     """Redeliver a group's oldest dead letters to that group, with their failure counts reset to zero."""
     topic = topic_of(state, command.topic)
     group = state.group(topic, command.group)
-    found = list(_letters_of_group(state, topic, group.name, command.limit))
-    for letters, attempt in found:
+    group_letters = list(_letters_of_group(state, topic, group.name, command.limit))
+    for letters, attempt in group_letters:
         # If the group was rewound, it may be about to deliver the message anyway. Then only the dead letter is removed.
         for start, stop in group.reopen(letters.origin, letters.origin + letters.end - letters.first):
             group.pending.put(PendingRange(start, stop, attempt, 0, 0, READY, NEVER))
             state.emit_of_group("job.queued", topic, group, Span(start, stop, attempt, 0))
         remove_letters(state, letters)
-    _clean_up(state, [letters for letters, _ in found])
+    _clean_up(state, [letters for letters, _ in group_letters])
+
     state.touched_queues.add(topic.id)
     state.wake_group(topic.name, group.name)
-    return {"count": sum(letters.end - letters.first for letters, _ in found)}
+    return {"count": sum(letters.end - letters.first for letters, _ in group_letters)}
 
 
 def _letters_of_group(state: State, topic: Queue, group: str, limit: int) -> Iterator[tuple[DeadLetters, int]]:
@@ -211,6 +214,7 @@ def _letters_of_group(state: State, topic: Queue, group: str, limit: int) -> Ite
         headers = extent.extra_headers or {}
         if headers.get(ORIGIN_GROUP) != group:
             continue
+
         origin = _origin(extent, first)
         trimmed = max(0, topic.trimmed - origin)
         first = first + trimmed
@@ -218,6 +222,7 @@ def _letters_of_group(state: State, topic: Queue, group: str, limit: int) -> Ite
         end = min(end, first + limit)
         if first >= end or not _is_same(topic, origin, extent, first):
             continue
+
         # Earlier releases did not write the attempt header. In those releases every attempt counted as a failure.
         yield DeadLetters(dead_queue, first, end, origin), headers.get(ATTEMPT, headers[FAILURES])
         limit -= end - first
@@ -232,8 +237,8 @@ def _is_same(topic: Queue, offset: int, letters: Extent, dead_offset: int) -> bo
     """
     if offset >= topic.next:
         return False
-    own = topic.extents.at(offset)
-    return (own.entry_index, own.start + offset - own.first) == (
+    extent = topic.extents.at(offset)
+    return (extent.entry_index, extent.start + offset - extent.first) == (
         letters.entry_index,
         letters.start + dead_offset - letters.first,
     )

@@ -23,28 +23,31 @@ def replace(state: State, entry: Entry, command: cmd.Replace) -> Body:
     """
     job = cmd.AppendMessages(*command.append)
     queue = job_queue(state, job.queue)
-    asked = dict(job.properties or {})
-    (id,), user = asked["ids"], state.user_in(entry.session)
+    properties = dict(job.properties or {})
+    (id,), user = properties["ids"], state.user_in(entry.session)
+
     holder = _unfinished_holder(queue, id)
     if holder is not None and user_of(queue.submitters.run_at(holder)[0].submitter) != user:
         raise AlreadyExists(f"the id {id!r} belongs to a job of another user", "give another id")
     is_waiting = holder is not None and any(waiting_ranges(state, queue, holder, holder + 1))
-    publish.check(state, queue, {**asked, "ids": ()})
+    publish.check(state, queue, {**properties, "ids": ()})
     queue.groups[""].check_kinds(queue.next, job.kinds, user, state.protocol)
     check_room(queue, 0 if is_waiting else 1, job.size, may_exceed=True)
-    followed = holder
+
+    predecessor = holder
     if holder is not None and is_waiting:
-        followed = _followed_by(queue, holder, id)
+        predecessor = _followed_by(queue, holder, id)
         cancel_range(state, queue, holder, holder + 1, f"it was replaced by {queue.name}/{queue.next}")
-    if followed is not None:
-        asked |= {"after": ((queue.name, followed, 1),), "on_failure": RELEASE}
-    offset = publish.add(state, entry, queue, job._replace(properties=asked), publish.Bodies(entry.index, 0, 1))
+    if predecessor is not None:
+        properties |= {"after": ((queue.name, predecessor, 1),), "on_failure": RELEASE}
+
+    offset = publish.add(state, entry, queue, job._replace(properties=properties), publish.Bodies(entry.index, 0, 1))
     return publish.with_incarnation({"offset": offset, "count": 1, "index": entry.index}, queue)
 
 
 def _unfinished_holder(queue: Queue, id: str) -> int | None:
-    known = queue.message_ids.find(id)
-    return None if known is None or queue.groups[""].has_ended(known.offset) else known.offset
+    known_id = queue.message_ids.find(id)
+    return None if known_id is None or queue.groups[""].has_ended(known_id.offset) else known_id.offset
 
 
 def _followed_by(queue: Queue, offset: int, id: str) -> int | None:

@@ -30,24 +30,29 @@ def rerun(state: State, entry: Entry, command: cmd.Rerun) -> Body:
     if letter is not None and letter.queue is queue:
         queue.check_room(batch.count, batch.size)  # Making room could drop the dead letter itself.
     check_room(queue, batch.count, batch.size)
+
     headers = None
     if letter is not None:
         extent = letter.queue.extents.at(letter.first)
         headers = headers_of_retried(extent.extra_headers or {}, letter.first - extent.first, command.fresh) or None
     submitter = queue.submitters.run_at(first)[0].submitter
-    new = publish.append(state, entry, batch, None, headers, submitter)["offset"]
-    taken: dict[int, SavedValues] | None = None if letter is None or command.fresh else {}
-    queue.job_records.change(first, first + batch.count, with_retry(letter and queue.name, new - first, taken))
-    queue.arrays.add_retries(
-        first, first + batch.count, new - first, state.stamp_ms, queue.groups[""].unfinished_between
+    new_offset = publish.append(state, entry, batch, None, headers, submitter)["offset"]
+
+    inherited: dict[int, SavedValues] | None = None if letter is None or command.fresh else {}
+    queue.job_records.change(
+        first, first + batch.count, with_retry(letter and queue.name, new_offset - first, inherited)
     )
-    for saved in (taken or {}).values():
-        queue.job_records.change(new, new + 1, with_saved(saved))
+    queue.arrays.add_retries(
+        first, first + batch.count, new_offset - first, state.stamp_ms, queue.groups[""].unfinished_between
+    )
+    for saved in (inherited or {}).values():
+        queue.job_records.change(new_offset, new_offset + 1, with_saved(saved))
+
     if letter is not None:
         remove_letters(state, letter)
         state.drop_unneeded(letter.queue)
     state.touched_queues.add(queue.id)
-    return {"offset": new, "count": batch.count}
+    return {"offset": new_offset, "count": batch.count}
 
 
 def check_rerun(state: State, queue: Queue, first: int, count: int) -> DeadLetters | None:
@@ -60,9 +65,12 @@ def check_rerun(state: State, queue: Queue, first: int, count: int) -> DeadLette
         raise NotFound(f"{job} was retried already", f"it is {info['retried_as']} now")
     if info["status"] in UNFINISHED:
         raise InvalidArgument(f"{job} is {info['status']}", "wait until it has finished, or cancel it")
+
     outcomes = queue.outcomes.between(first, first + count)
     records = queue.job_records.along(first, first + count)
-    kept = sum([it.count for it in outcomes if it.status in (JobStatus.DONE, JobStatus.CANCELLED)])
-    if kept < count or any(record is not None and record.again is not None for _, _, record in records):
+    rerunnable_count = sum(
+        [outcome.count for outcome in outcomes if outcome.status in (JobStatus.DONE, JobStatus.CANCELLED)]
+    )
+    if rerunnable_count < count or any(record is not None and record.again is not None for _, _, record in records):
         raise NotFound(f"{job} cannot run again, because its arguments are no longer kept", "submit it again")
     return None

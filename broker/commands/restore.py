@@ -71,42 +71,48 @@ class _Translator:
 def restore(state: State, entry: Entry, command: cmd.Restore) -> Body:
     """Import one part of a queue or topic. The reply contains the offset at which the next part must start."""
     queue = state.queue(command.queue)
-    past = _Translator(state)
+    translator = _Translator(state)
     messages = [cmd.StoredMessages(*fields) for fields in command.messages]
-    ended = [cmd.EndedJobs(*fields) for fields in command.ended]
+    ended_jobs = [cmd.EndedJobs(*fields) for fields in command.ended]
     groups = [cmd.StoredGroup(*fields) for fields in command.groups]
-    parts: list[Part] = [*messages, *ended]
-    starts = list(accumulate([*(it.count for it in messages), *(it.bodies for it in ended)], initial=0))
+    parts: list[Part] = [*messages, *ended_jobs]
+    starts = list(accumulate([*(part.count for part in messages), *(part.bodies for part in ended_jobs)], initial=0))
     placed = sorted(zip(parts, starts, strict=False), key=lambda placed: placed[0].first)
+
     _check_parts(queue, command, [part for part, _ in placed])
-    for stored in messages:
-        _check_messages(state, queue, stored)
+    for message_part in messages:
+        _check_messages(state, queue, message_part)
     _check_groups(queue, command, groups)
-    runs, attempts, kept, acked, *incarnation = command.details or ((),) * 4
+
+    runs, attempts, stored_properties, acked, *incarnation = command.details or ((),) * 4
     if not command.first:  # The imported jobs and replies refer to the exported queue.
         queue.incarnation = incarnation[0] if incarnation else ""
-    kept = dict(kept)
-    attempts = {first: rest for first, *rest in attempts}
+    stored_properties = dict(stored_properties)
+    attempts = {first: attempt_details for first, *attempt_details in attempts}
+
     for part, start in placed:
         _skip_to(state, queue, part.first)
         if isinstance(part, cmd.StoredMessages):
             bodies = publish.Bodies(entry.index, start, command.total)
-            _add_messages(state, queue, part, bodies, command.plain, past, kept.get(part.first, {}))
+            _add_messages(state, queue, part, bodies, command.plain, translator, stored_properties.get(part.first, {}))
         else:
-            _add_outcome(state, queue, part, start, past, runs, kept.get(part.first))
+            _add_outcome(state, queue, part, start, translator, runs, stored_properties.get(part.first))
     _skip_to(state, queue, command.end)
+
     for fields in command.records:
-        _add_record(queue, fields, past, *attempts.get(fields[0], (0, (), ())))
+        _add_record(queue, fields, translator, *attempts.get(fields[0], (0, (), ())))
     for first, count in acked:
         queue.outcomes.note_acked(first, first + count)
+
     values = unpack_payload(entry.payload)[0][starts[-1] :] if command.saved else []
     for (offset, name), value in zip(command.saved, values, strict=True):
         state.save_value(queue, SavedValues(offset, (name,)), name, value)
     for id, offset, until_ms in command.ids:
-        until_ms = past.expires_ms(until_ms)
+        until_ms = translator.expires_ms(until_ms)
         queue.message_ids.put(id, KnownId(offset, until_ms, until_ms))
     for group in groups:
-        _add_group(queue, group, past)
+        _add_group(queue, group, translator)
+
     state.note_unmeasured(queue)
     state.wake(queue)
     state.drop_unneeded(queue)
@@ -123,12 +129,12 @@ def restore_answers(state: State, entry: Entry, command: cmd.RestoreAnswers) -> 
 
     Replies for unknown users, and for keys that are already in use, are skipped.
     """
-    past = _Translator(state)
+    translator = _Translator(state)
     count = 0
     for (user, once, until_ms), value in zip(command.answers, unpack_payload(entry.payload)[0], strict=True):
-        user_id = past.users.get(user) if user is not None else 0
+        user_id = translator.users.get(user) if user is not None else 0
         if user_id is not None:
-            count += restore_answer(state, f"{user_id}/{once}", value, past.expires_ms(until_ms))
+            count += restore_answer(state, f"{user_id}/{once}", value, translator.expires_ms(until_ms))
     return {"restored": count}
 
 
@@ -146,20 +152,27 @@ def _check_parts(queue: Queue, command: cmd.Restore, parts: list[Part]) -> None:
             f"the next message of {queue.name} gets offset {queue.next}, and not {command.first}",
             "messages were published to it in the meantime: delete it, and restart the import",
         )
-    of_jobs = command.ended, command.records, command.saved, command.ids, *command.details[:4]
+
+    job_data = command.ended, command.records, command.saved, command.ids, *command.details[:4]
     if queue.kind == QUEUE and command.groups:
         raise InvalidArgument(f"{queue.name} is a queue and has no groups", "leave groups out")
-    if queue.kind != QUEUE and any(of_jobs):
+    if queue.kind != QUEUE and any(job_data):
         raise InvalidArgument(f"{queue.name} is a topic and has no jobs", "give messages and groups only")
-    at = command.first
+
+    next_offset = command.first
     for part in parts:
-        if part.first < at:
-            raise InvalidArgument(f"the data at offset {part.first} was given twice", f"continue with offset {at}")
-        if queue.kind != QUEUE and part.first > at > 0:
-            raise InvalidArgument(f"{queue.name} is a topic and lacks offset {at}", "a topic has no gaps")
-        at = part.first + part.count
-    if at > command.end or (queue.kind != QUEUE and command.end > at > 0):
-        raise InvalidArgument(f"end is {command.end}, and the messages end at {at}", "end must match the last message")
+        if part.first < next_offset:
+            raise InvalidArgument(
+                f"the data at offset {part.first} was given twice", f"continue with offset {next_offset}"
+            )
+        if queue.kind != QUEUE and part.first > next_offset > 0:
+            raise InvalidArgument(f"{queue.name} is a topic and lacks offset {next_offset}", "a topic has no gaps")
+        next_offset = part.first + part.count
+    if next_offset > command.end or (queue.kind != QUEUE and command.end > next_offset > 0):
+        raise InvalidArgument(
+            f"end is {command.end}, and the messages end at {next_offset}", "end must match the last message"
+        )
+
     ends = [first + count for first, count, *_ in command.records] + [offset + 1 for _, offset, _ in command.ids]
     if max(ends, default=0) > command.end:
         raise InvalidArgument(f"a record or id refers to offset {max(ends) - 1}", f"the jobs end at {command.end}")
@@ -171,8 +184,8 @@ def _check_messages(state: State, queue: Queue, part: cmd.StoredMessages) -> Non
     The ids are already taken by the imported messages themselves, and the parents may be imported later.
     """
     properties = part.properties or {}
-    checked = {name: value for name, value in properties.items() if name not in ("ids", "after")}
-    publish.check(state, queue, checked | ({"ttl_ms": part.expires_ms} if part.expires_ms else {}))
+    to_check = {name: value for name, value in properties.items() if name not in ("ids", "after")}
+    publish.check(state, queue, to_check | ({"ttl_ms": part.expires_ms} if part.expires_ms else {}))
     for parent, _, _ in properties.get("after", ()):
         job_queue(state, parent)
 
@@ -183,17 +196,18 @@ def _check_groups(queue: Queue, command: cmd.Restore, groups: list[cmd.StoredGro
         raise InvalidArgument("messages and groups are given", "send the groups after all messages have been imported")
     if len({group.name for group in groups}) < len(groups):
         raise InvalidArgument("a group is listed twice", "list each group once")
+
     for group in groups:
         if group.name in queue.groups:
             raise AlreadyExists(f"group {group.name} of topic {queue.name} exists already", "delete it")
-        at = group.next
+        position = group.next
         for first, end in sorted([(first, first + count) for first, count, *_ in (*group.done, *group.tried)]):
-            if first < at:
+            if first < position:
                 raise InvalidArgument(f"group {group.name} has offset {first} twice", f"its position is {group.next}")
-            at = end
-        if not queue.trimmed <= group.next <= at <= queue.next:
+            position = end
+        if not queue.trimmed <= group.next <= position <= queue.next:
             raise InvalidArgument(
-                f"group {group.name} has messages from {group.next} to {at}",
+                f"group {group.name} has messages from {group.next} to {position}",
                 f"{queue.name} has messages from {queue.trimmed} to {queue.next}",
             )
 
@@ -208,11 +222,13 @@ def _skip_to(state: State, queue: Queue, end: int, status: str = JobStatus.DONE)
         return
     state.changes += 1
     queue.next = end
+
     if queue.kind != QUEUE:
         queue.trimmed = queue.dropped = end
-        for each in queue.groups.values():
-            each.raise_floor(end)
+        for topic_group in queue.groups.values():
+            topic_group.raise_floor(end)
         return
+
     queue.holes.add(first, end)
     group = queue.groups[""]
     # Discard the cached counts of unfinished jobs, which never included the skipped offsets.
@@ -226,27 +242,31 @@ def _skip_to(state: State, queue: Queue, end: int, status: str = JobStatus.DONE)
 
 
 def _add_messages(
-    state: State, queue: Queue, part: cmd.StoredMessages, bodies: publish.Bodies, plain: bool, past: _Translator,
-    more: dict[str, Any],
+    state: State, queue: Queue, part: cmd.StoredMessages, bodies: publish.Bodies, is_headerless: bool,
+    translator: _Translator, extra_properties: dict[str, Any],
 ) -> None:  # fmt: skip
-    """Add messages. `more` has properties that they only keep, such as parents that they no longer wait for."""
+    """Add messages. `extra_properties` are only stored, such as parents that the messages no longer wait for."""
     first = part.first
     end = part.first + part.count
-    asked = part.properties or {}
-    kept = more | publish.kept_properties(asked, state)
-    expires_ms = past.expires_ms(part.expires_ms)
+    properties = part.properties or {}
+    stored_properties = extra_properties | publish.kept_properties(properties, state)
+    expires_ms = translator.expires_ms(part.expires_ms)
     if state.protocol >= LONG_LIFE_PROTOCOL:
-        kept |= more  # A waiting job may also have parents in a deleted queue.
+        stored_properties |= extra_properties  # A waiting job may also have parents in a deleted queue.
     if expires_ms != NEVER:
-        kept["expires_ms"] = expires_ms
-    stamp_ms = past.stamp_ms(part.at_ms)
+        stored_properties["expires_ms"] = expires_ms
+
+    stamp_ms = translator.stamp_ms(part.at_ms)
     headers = part.headers or None
-    extent = Extent(first, part.count, *bodies, part.size, stamp_ms, plain, headers, kept or None, part.keys)
-    if ORIGIN_GROUP in part.headers and (of_topic := _in_topic(state, part)) is not None:
-        extent = extent._replace(**of_topic)
-    state.append(queue, extent, submitter_of(part.submitter, past.users.get(part.user, 0)), part.kinds)
+    extent = Extent(
+        first, part.count, *bodies, part.size, stamp_ms, is_headerless, headers, stored_properties or None, part.keys
+    )
+    if ORIGIN_GROUP in part.headers and (location := _in_topic(state, part)) is not None:
+        extent = extent._replace(**location)
+
+    state.append(queue, extent, submitter_of(part.submitter, translator.users.get(part.user, 0)), part.kinds)
     if queue.kind == QUEUE:
-        publish.place(state, queue, Span(first, end, part.attempt, part.failures), asked, expires_ms)
+        publish.place(state, queue, Span(first, end, part.attempt, part.failures), properties, expires_ms)
         if part.attempt:
             _claim_keys(queue, queue.groups[""], first, end)
 
@@ -261,9 +281,10 @@ def _in_topic(state: State, part: cmd.StoredMessages) -> dict[str, Any] | None:
     offset = part.headers[ORIGIN_OFFSET]
     if topic is None or topic.kind == QUEUE or part.count > 1 or not topic.trimmed <= offset < topic.next:
         return None
-    own = topic.extents.at(offset)
+    extent = topic.extents.at(offset)
     return {
-        "entry_index": own.entry_index, "start": own.start + offset - own.first, "total": own.total, "plain": own.plain
+        "entry_index": extent.entry_index, "start": extent.start + offset - extent.first, "total": extent.total,
+        "plain": extent.plain,
     }  # fmt: skip
 
 
@@ -279,24 +300,25 @@ def _add_outcome(
     queue: Queue,
     part: cmd.EndedJobs,
     start: int,
-    past: _Translator,
+    translator: _Translator,
     runs: cmd.Runs,
-    kept: dict[str, Any] | None,
+    message_properties: dict[str, Any] | None,
 ) -> None:
-    """Add finished jobs. With the properties `kept`, the body is the message of a cancelled job."""
-    submitter = submitter_of(part.submitter, past.users.get(part.user, 0))
+    """Add finished jobs. If `message_properties` is given, the body is the message of a cancelled job."""
+    submitter = submitter_of(part.submitter, translator.users.get(part.user, 0))
     kind = JobKind(part.task).text
     if (submitter, kind) != queue.submitters.latest:
         queue.submitters.begin_run(part.first, submitter, kind)
+
     if part.status is not None:
         outcome = Outcome(
             part.first, part.count, state.applied, start if part.bodies else -1, part.status == JobStatus.DONE,
-            part.status, part.reason, part.attempt, part.failures, past.stamp_ms(part.ended_ms), part.dead_offset,
-            past.stamp_ms(part.submitted_ms), past.stamp_ms(part.leased_ms), part.owner,
+            part.status, part.reason, part.attempt, part.failures, translator.stamp_ms(part.ended_ms), part.dead_offset,
+            translator.stamp_ms(part.submitted_ms), translator.stamp_ms(part.leased_ms), part.owner,
             runs=within(runs, part.first, part.first + part.count),
         )  # fmt: skip
-        if kept is not None:
-            outcome = outcome._replace(start=-1, message=(state.applied, start, kept or None))
+        if message_properties is not None:
+            outcome = outcome._replace(start=-1, message=(state.applied, start, message_properties or None))
             state.references.add(state.applied, state.applied)
         if queue.outcomes.add(outcome):
             state.references.add(state.applied, state.applied)
@@ -304,39 +326,42 @@ def _add_outcome(
 
 
 def _add_record(
-    queue: Queue, fields: Iterable[Any], past: _Translator, saved_ms: int, runs: cmd.Runs, holders: Iterable[Any]
+    queue: Queue, fields: Iterable[Any], translator: _Translator, saved_ms: int, runs: cmd.Runs, holders: Iterable[Any]
 ) -> None:
     first, count, failures, error, progress, lines, dropped, again, start, saved, interruptions = fields
-    stored = JobRecord(
+    record = JobRecord(
         first, first + count,
-        tuple([Failure(past.stamp_ms(at_ms), past.stamp_ms(since_ms), *rest) for at_ms, since_ms, *rest in failures]),
-        error, None if progress is None else (*progress[:2], past.stamp_ms(progress[2])), lines, dropped, again,
-        None if start is None else (start[0], past.stamp_ms(start[1])),
-        None if saved is None else SavedValues(saved[0], saved[1], past.stamp_ms(saved_ms)), interruptions,
         tuple([
-            StoredRun(attempt, owner, run, past.stamp_ms(open_ms), saved_us)
+            Failure(translator.stamp_ms(at_ms), translator.stamp_ms(since_ms), *details)
+            for at_ms, since_ms, *details in failures
+        ]),
+        error, None if progress is None else (*progress[:2], translator.stamp_ms(progress[2])), lines, dropped, again,
+        None if start is None else (start[0], translator.stamp_ms(start[1])),
+        None if saved is None else SavedValues(saved[0], saved[1], translator.stamp_ms(saved_ms)), interruptions,
+        tuple([
+            StoredRun(attempt, owner, run, translator.stamp_ms(open_ms), saved_us)
             for run, (attempt, owner, open_ms, saved_us) in zip(runs, holders, strict=True)
         ]),
     )  # fmt: skip
-    queue.job_records.change(first, first + count, lambda part: stored._replace(first=part.first, end=part.end))
+    queue.job_records.change(first, first + count, lambda part: record._replace(first=part.first, end=part.end))
 
 
-def _add_group(topic: Queue, stored: cmd.StoredGroup, past: _Translator) -> None:
+def _add_group(topic: Queue, stored: cmd.StoredGroup, translator: _Translator) -> None:
     group = topic.new_group(stored.name, stored.next)
-    group.user = past.users.get(stored.user, 0)
-    at = stored.next
+    group.user = translator.users.get(stored.user, 0)
+    position = stored.next
     done = [(first, count, 0, 0, DONE) for first, count in stored.done]
     for first, count, attempt, failures, due_ms in sorted([*done, *stored.tried]):
         # The group's cursor is about to move past these undelivered messages, so make them pending or they would be
         # skipped.
-        if at < first:
-            group.add_pending(PendingRange(at, first, 0, 0, 0, READY, NEVER))
-        at = first + count
+        if position < first:
+            group.add_pending(PendingRange(position, first, 0, 0, 0, READY, NEVER))
+        position = first + count
         if due_ms == DONE:
-            group.finish(first, at)
+            group.finish(first, position)
             continue
         due_ms = MOMENT + due_ms if due_ms else READY
-        group.add_pending(PendingRange(first, at, attempt, failures, 0, due_ms, NEVER))
+        group.add_pending(PendingRange(first, position, attempt, failures, 0, due_ms, NEVER))
         if attempt:
-            _claim_keys(topic, group, first, at)
-    group.move_cursor(at)
+            _claim_keys(topic, group, first, position)
+    group.move_cursor(position)

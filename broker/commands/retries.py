@@ -71,24 +71,28 @@ def is_isolated(queue: Queue, group: Group, piece: Piece) -> bool:
 
 def find_last_attempts(queue: Queue, span: Span) -> Iterator[Span]:
     """Yield the parts of a range of messages that become dead letters at their next failure."""
-    for each in _by_properties(queue, [span]):
-        for part, properties in _with_task_options(queue, *each):
+    for span_and_properties in _by_properties(queue, [span]):
+        for part, properties in _with_task_options(queue, *span_and_properties):
             max_failures = retry_policy(queue.options, properties).max_failures
             if max_failures is not None and part.failures + 1 >= max_failures:
                 yield part
 
 
 def fail(
-    state: State, queue: Queue, group: Group, taken: list[Span], asked_ms: int | None, reason: FailureReason
+    state: State, queue: Queue, group: Group, spans: list[Span], requested_delay_ms: int | None, reason: FailureReason
 ) -> int:
     """Count a failure for messages that were removed from their lease, and schedule their retries.
 
-    Messages that reach `max_failures` become dead letters, and their number is returned. `asked_ms` is the retry delay
-    that the consumer requested, if any.
+    Messages that reach `max_failures` become dead letters, and their number is returned. `requested_delay_ms` is the
+    retry delay that the consumer requested, if any.
     """
     dead: list[Span] = []
     queue_policy = retry_policy(queue.options, NO_PROPERTIES)
-    parts = (part for each in _by_properties(queue, taken) for part in _with_task_options(queue, *each))
+    parts = (
+        part
+        for span_and_properties in _by_properties(queue, spans)
+        for part in _with_task_options(queue, *span_and_properties)
+    )
     for span, properties in parts:
         policy = queue_policy if properties is NO_PROPERTIES else retry_policy(queue.options, properties)
         failed = span._replace(failures=span.failures + 1)
@@ -96,17 +100,19 @@ def fail(
         if policy.max_failures is not None and failed.failures >= policy.max_failures:
             dead.append(failed)
             continue
+
         state.emit_of_group("job.failed", queue, group, failed, failures=failed.failures, reason=reason.text)
-        has_jitter = bool(policy.retry_jitter) and asked_ms is None
+        has_jitter = bool(policy.retry_jitter) and requested_delay_ms is None
         if has_jitter:
             state.work += PUT_BACK_WORK * (failed.end - failed.first)
         for part in _one_by_one(failed) if has_jitter else (failed,):
-            delay_ms = asked_ms
+            delay_ms = requested_delay_ms
             if delay_ms is None:
                 # All nodes must compute the same delay, so the jitter comes from a checksum.
                 chance = zlib.crc32(f"{queue.id}/{part.first}/{part.failures}".encode())
                 delay_ms = policy.delay_ms(part.failures, chance)
             _put_back(state, queue, group, part, properties, delay_ms)
+
     state.set_group_timer(queue, group, state.stamp_ms)
     state.wake_group(queue.name, group.name)
     move_to_dead_letters(state, queue, group, dead, reason)
@@ -114,33 +120,34 @@ def fail(
     return sum(span.end - span.first for span in dead)
 
 
-def interrupt(state: State, queue: Queue, group: Group, taken: list[Span], why: str, holder: Holder) -> list[Span]:
+def interrupt(state: State, queue: Queue, group: Group, spans: list[Span], reason: str, holder: Holder) -> list[Span]:
     """Record that these jobs were interrupted, which does not count as a failure. Return the jobs that may run again.
 
     A job that needs more time than any consumer has would restart forever. So a job becomes a dead letter after
     INTERRUPTIONS_MAX interruptions without saving a value in between.
     """
-    again: list[Span] = []
+    to_requeue: list[Span] = []
     dead: list[Span] = []
-    for span in taken:
-        record_failure(state, queue, span, FailureReason("", INTERRUPTED, holder, why))
-        found: list[JobRecord] = []
-        queue.job_records.change(span.first, span.end, with_interruption(found))
-        for record in found:
+    for span in spans:
+        record_failure(state, queue, span, FailureReason("", INTERRUPTED, holder, reason))
+        records: list[JobRecord] = []
+        queue.job_records.change(span.first, span.end, with_interruption(records))
+        for record in records:
             part = span._replace(first=record.first, end=record.end)
-            (dead if record.interruptions >= INTERRUPTIONS_MAX else again).append(part)
-    after = duration_text((state.stamp_ms - holder.since_ms) // 1000 * 1000)
+            (dead if record.interruptions >= INTERRUPTIONS_MAX else to_requeue).append(part)
+
+    duration = duration_text((state.stamp_ms - holder.since_ms) // 1000 * 1000)
     text = (
-        f"interrupted {INTERRUPTIONS_MAX} times, at last after {after}, and it saved nothing in between: let it run "
+        f"interrupted {INTERRUPTIONS_MAX} times, at last after {duration}, and it saved nothing in between: let it run "
         "where it has more time, or have it save its state"
     )
     move_to_dead_letters(state, queue, group, dead, FailureReason(text, INTERRUPTED, holder))
-    return again
+    return to_requeue
 
 
-def requeue(state: State, queue: Queue, group: Group, taken: list[Span], delay_ms: int = 0) -> None:
+def requeue(state: State, queue: Queue, group: Group, spans: list[Span], delay_ms: int = 0) -> None:
     """Make messages that were removed from their lease available again, without counting a failure."""
-    for span, properties in _by_properties(queue, taken):
+    for span, properties in _by_properties(queue, spans):
         _put_back(state, queue, group, span, properties, delay_ms)
     state.set_group_timer(queue, group, state.stamp_ms)
     state.wake_group(queue.name, group.name)

@@ -39,27 +39,32 @@ def add(state: State, entry: Entry, command: cmd.AddSchedule) -> Body:
     schedules = state.schedules
     job = command.job
     check(state, job)
-    former = schedules.by_name.get(command.name)
-    if former is not None and not command.replace:
+    replaced = schedules.by_name.get(command.name)
+    if replaced is not None and not command.replace:
         raise AlreadyExists(
             f"schedule {command.name} exists already", "choose another name, or replace the existing schedule"
         )
-    if former is None and len(schedules.by_name) >= SCHEDULES_MAX:
+    if replaced is None and len(schedules.by_name) >= SCHEDULES_MAX:
         raise InvalidArgument(f"there are {SCHEDULES_MAX} schedules already", "remove those that are no longer needed")
-    if former is not None:
-        schedules.remove(former)
-        state.references.drop(former.entry_index)
+
+    if replaced is not None:
+        schedules.remove(replaced)
+        state.references.drop(replaced.entry_index)
+
     timing = Timing(command.cron, command.tz, command.every_ms, command.first_ms)
     schedule = Schedule(command.name, job, timing, command.missed, command.overlap, entry.index)
     schedule.created_ms = entry.stamp_ms
     schedule.user = state.user_in(entry.session)
-    if former is not None and state.protocol >= LONG_LIFE_PROTOCOL:
-        schedule.paused = former.paused and not former.reason  # The change may have fixed what the broker paused for.
-        last = former.last or former.former
-        if last is not None and last.queue_id == state.queue(job.queue).id:
-            schedule.last = last
+    if replaced is not None and state.protocol >= LONG_LIFE_PROTOCOL:
+        schedule.paused = (
+            replaced.paused and not replaced.reason
+        )  # The change may have fixed what the broker paused for.
+        last_run = replaced.last or replaced.former
+        if last_run is not None and last_run.queue_id == state.queue(job.queue).id:
+            schedule.last = last_run
         else:
-            schedule.former = last
+            schedule.former = last_run
+
     schedules.put(schedule)
     state.references.add(entry.index, entry.index)
     state.emit("schedule.added", schedule.queue, schedule=schedule.name)
@@ -93,6 +98,7 @@ def follow_rights(state: State) -> Body:
     # With an older protocol version, the primary instead checks the owner's right to push each time a schedule is due.
     if state.protocol < RIGHTS_PROTOCOL:
         return {}
+
     paused: list[str] = []
     for schedule in state.schedules.by_name.values():
         if may_run(state.access, schedule):
@@ -154,9 +160,11 @@ def fire(state: State, entry: Entry, command: cmd.FireSchedule) -> Body:
     schedule = state.schedules.by_name.get(command.name)
     if schedule is None or schedule.paused or schedule.next_ms != command.due_ms:
         return {}
+
     schedule.next_ms = command.next_ms
     schedule.arrears = schedule.arrears + 1 if command.next_ms <= state.clock.at(state.stamp_ms) else 0
     state.schedules.arm(schedule)
+
     if command.run_ms is None:
         return _skip(state, schedule, command.due_ms, "its time was missed")
     if _overlaps(state, schedule):
@@ -185,10 +193,10 @@ def run(state: State, entry: Entry, command: cmd.RunSchedule) -> Body:
 
 
 def _overlaps(state: State, schedule: Schedule) -> bool:
-    last = schedule.last or schedule.former
-    if schedule.overlap or last is None or (queue := state.queues.with_id(last.queue_id)) is None:
+    last_run = schedule.last or schedule.former
+    if schedule.overlap or last_run is None or (queue := state.queues.with_id(last_run.queue_id)) is None:
         return False
-    return not queue.deleted and not queue.groups[""].has_ended(last.offset)
+    return not queue.deleted and not queue.groups[""].has_ended(last_run.offset)
 
 
 def _make_job(state: State, entry: Entry, schedule: Schedule, due_ms: int) -> Body:
@@ -197,8 +205,8 @@ def _make_job(state: State, entry: Entry, schedule: Schedule, due_ms: int) -> Bo
     Raises NotFound, QueueFull or InvalidArgument.
     """
     headers = {SCHEDULE: schedule.name, DUE: due_ms}
-    by = submitter_of(SUBMITTER_PREFIX + schedule.name, schedule.user)
-    offset = publish.append(state, entry, schedule.job, schedule.entry_index, headers, by)["offset"]
+    submitter = submitter_of(SUBMITTER_PREFIX + schedule.name, schedule.user)
+    offset = publish.append(state, entry, schedule.job, schedule.entry_index, headers, submitter)["offset"]
     schedule.fired += 1
     schedule.last = Run(due_ms, state.stamp_ms, state.queue(schedule.queue).id, offset)
     state.emit("schedule.fired", schedule.queue, offset, 1, schedule=schedule.name, due_ms=due_ms)

@@ -72,10 +72,10 @@ def _end(state: State, session: Session, expired: bool) -> None:
 def _release_all(state: State, leases: list[Lease]) -> None:
     for lease in leases:
         queue = state.queues.of(lease)
-        taken = lease.spans
-        state.work += RANGE_WORK * len(taken)
+        spans = lease.spans
+        state.work += RANGE_WORK * len(spans)
         state.end_lease(lease)
-        requeue(state, queue, lease.group, taken)
+        requeue(state, queue, lease.group, spans)
 
 
 def end_leases(state: State, entry: Entry, command: cmd.EndLeases) -> Body:
@@ -126,27 +126,30 @@ def fail_leases(state: State, session: Session | None, leases: list[Lease], caus
     lease, so each is treated as a separate consumer.
     """
     # Find the groups in which the session has several leases now, because the loop below ends the leases.
-    several = set() if session is None else _groups_with_several(state, session, leases)
-    guilty = [lease.group not in several and _is_guilty(state, session, lease) for lease in leases]
-    for lease, is_guilty in zip(leases, guilty, strict=True):
+    shared_groups = set() if session is None else _groups_with_several(state, session, leases)
+    verdicts = [lease.group not in shared_groups and _is_guilty(state, session, lease) for lease in leases]
+
+    for lease, is_guilty in zip(leases, verdicts, strict=True):
         queue = state.queues.of(lease)
         group = lease.group
-        taken = lease.spans
+        spans = lease.spans
         holder = holder_of(state, lease)
         state.end_lease(lease)
+
         if is_guilty:
             # This message evidently also caused the earlier consumer crashes that it was involved in, so count those as
             # failures.
             if group.suspects is not None:
-                (span,) = taken
-                taken = [span._replace(failures=max(span.failures, group.suspects.deaths(span.first, span.end)))]
-            fail(state, queue, group, taken, None, FailureReason(describe_loss(cause), EXPIRED, holder, cause))
+                (span,) = spans
+                spans = [span._replace(failures=max(span.failures, group.suspects.deaths(span.first, span.end)))]
+            fail(state, queue, group, spans, None, FailureReason(describe_loss(cause), EXPIRED, holder, cause))
             continue
+
         reason = FailureReason("", EXPIRED, holder, f"{cause}. It had other messages, too, so this is no failure")
-        for span in taken:
+        for span in spans:
             group.suspect(span.first, span.end)
             record_failure(state, queue, span, reason)
-        requeue(state, queue, group, taken)
+        requeue(state, queue, group, spans)
 
 
 def _groups_with_several(state: State, session: Session, leases: list[Lease]) -> set[Group]:
@@ -155,9 +158,9 @@ def _groups_with_several(state: State, session: Session, leases: list[Lease]) ->
     A session may have thousands of leases, so if `leases` has only one item, only that lease's group is checked.
     """
     if len(leases) == 1:
-        (own,) = leases
-        others = (state.leases[id] for id in session.leases.values() if id != own.id)
-        return {own.group} if any(other.group is own.group for other in others) else set()
+        (lease,) = leases
+        others = (state.leases[id] for id in session.leases.values() if id != lease.id)
+        return {lease.group} if any(other.group is lease.group for other in others) else set()
     counts = Counter([state.leases[id].group for id in session.leases.values()])
     return {group for group, count in counts.items() if count > 1}
 

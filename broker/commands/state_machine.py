@@ -167,16 +167,18 @@ class StateMachine:
         # The state's timestamp must never decrease, and the first entry of a Raft term has no timestamp.
         if entry.stamp_ms > state.stamp_ms:
             state.stamp_ms = entry.stamp_ms
+
         session = None
         if entry.session:
             session = state.sessions.get(entry.session)
             if session is None:
                 return refusal(SessionExpired("the session has ended", "open a new one: send hello without a session"))
             state.touched_sessions.add(session.id)
-            known = session.recall(sequence) if sequence > 0 and sequence != session.last + 1 else None
-            if known is not None:
-                return known
+            stored_answer = session.recall(sequence) if sequence > 0 and sequence != session.last + 1 else None
+            if stored_answer is not None:
+                return stored_answer
             session.is_silent = False
+
         had_parent_ends = bool(state.parent_ends)
         try:
             answer = repeated_answer(state, entry) if entry.once else None
@@ -197,6 +199,7 @@ class StateMachine:
                 dependencies.resolve_dependencies(state)
         except PenstockError as error:  # This is the only place that turns a command's exception into a reply.
             answer = refusal(error)
+
         if state.references.dropped:
             state.values.release_dropped()
         if session is not None and sequence > 0:
@@ -206,8 +209,8 @@ class StateMachine:
     def skip(self, entry: Entry) -> Answer:
         """Skip the next entry because it cannot be applied, and treat it as a refused request."""
         message = f"log entry {entry.index} could not be applied and was given up"
-        refused = cmd.RecordRefusal(InternalError.__name__, message, "the log of the broker says why")
-        answer = self.apply(entry._replace(command=refused, payload=b"", act=None, values=()))
+        refusal_command = cmd.RecordRefusal(InternalError.__name__, message, "the log of the broker says why")
+        answer = self.apply(entry._replace(command=refusal_command, payload=b"", act=None, values=()))
         self.state.skipped[entry.index] = title_of(entry)
         return answer
 
@@ -216,5 +219,5 @@ def title_of(entry: Entry) -> str:
     """Return a human-readable label for an entry: its command, and the name of the queue or other object it changes."""
     command = entry.command
     fields = command.append[:1] if isinstance(command, cmd.Call | cmd.Replace | cmd.Rerun) else command
-    named = f" of {fields[0]}" if fields and isinstance(fields[0], str) else ""
-    return type(command).__name__ + named
+    suffix = f" of {fields[0]}" if fields and isinstance(fields[0], str) else ""
+    return type(command).__name__ + suffix

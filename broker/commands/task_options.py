@@ -41,10 +41,10 @@ def retry_options_of(queue: Queue, task: str | None) -> dict[str, Any]:
     return {name: value for name, value in declared.items() if name in OPTIONS and not queue.is_set(name)}
 
 
-def with_priority(queue: Queue, kinds: cmd.JobKinds, asked: dict[str, Any] | None) -> dict[str, Any] | None:
-    """Return the message properties `asked` of a batch, adding the priority declared for its task if it has none."""
-    if queue.options.ordered_by or (asked is not None and "priority" in asked):
-        return asked
+def with_priority(queue: Queue, kinds: cmd.JobKinds, properties: dict[str, Any] | None) -> dict[str, Any] | None:
+    """Return the message properties of a batch, adding the priority declared for its task if it has none."""
+    if queue.options.ordered_by or (properties is not None and "priority" in properties):
+        return properties
     tasks = {kind_of(kind).task for kind in ({*kinds} if isinstance(kinds, tuple) else (kinds,))}
     priority = queue.task_options.get(tasks.pop() or "", {}).get("priority") if len(tasks) == 1 else None
-    return {**(asked or {}), "priority": priority} if priority else asked
+    return {**(properties or {}), "priority": priority} if priority else properties

@@ -74,6 +74,7 @@ def create_group(state: State, entry: Entry, command: cmd.CreateGroup) -> Body:
             f"group {command.group} of topic {topic.name} exists already",
             "use the existing group, or choose another name",
         )
+
     group = topic.new_group(command.group, start_offset(topic, command.start, command.at))
     group.user = state.user_in(entry.session)
     state.touched_queues.add(topic.id)
@@ -94,15 +95,17 @@ def delete_group(state: State, entry: Entry, command: cmd.DeleteGroup) -> Body:
 def seek_group(state: State, entry: Entry, command: cmd.SeekGroup) -> Body:
     """Move a consumer group to another position. Its leases end, and it forgets which messages it has finished."""
     topic = topic_of(state, command.topic)
-    before = state.group(topic, command.group)
+    old_group = state.group(topic, command.group)
     first = start_offset(topic, command.start, command.at)
-    _end_leases(state, topic, before)
-    topic.remove_group(before.name)
-    group = topic.new_group(before.name, first)
+
+    _end_leases(state, topic, old_group)
+    topic.remove_group(old_group.name)
+    group = topic.new_group(old_group.name, first)
     # Keep the counts of done and dead messages, which cover the group's whole lifetime.
-    group.done = before.done
-    group.dead = before.dead
-    group.user = before.user
+    group.done = old_group.done
+    group.dead = old_group.dead
+    group.user = old_group.user
+
     state.wake_group(topic.name, command.group)
     state.touched_queues.add(topic.id)
     state.emit("group.sought", topic.name, group=group.name, floor=group.floor)
@@ -122,7 +125,7 @@ def _end_leases(state: State, topic: Queue, group: Group) -> None:
 class PastRetention(NamedTuple):
     """The result of a retention check.
 
-    Messages below offset `before` can be deleted. If `more` is true, the check stopped early and may find more.
+    Messages below offset `before` can be deleted. If `has_more` is true, the check stopped early and may find more.
     """
 
     before: int
@@ -140,18 +143,19 @@ def past_retention(topic: Queue, now_ms: int) -> PastRetention:
         before = max(before, topic.next - options.retention_messages)
     if options.retention_ms is None and options.retention_bytes is None:
         return PastRetention(before, False)
+
     oldest_ms = -1 if options.retention_ms is None else now_ms - options.retention_ms
-    over = 0 if options.retention_bytes is None else topic.bytes - options.retention_bytes
-    at = topic.dropped  # `topic.bytes` is the size of all messages from this offset on.
+    excess_bytes = 0 if options.retention_bytes is None else topic.bytes - options.retention_bytes
+    offset = topic.dropped  # `topic.bytes` is the size of all messages from this offset on.
     for _ in range(TRIM_MAX):
-        if at >= topic.next:
-            return PastRetention(max(before, at), False)
-        extent = topic.extents.at(at)
-        if extent.stamp_ms > oldest_ms and (over <= 0 or extent.end == topic.next):
-            return PastRetention(max(before, at), False)
-        over -= extent.size
-        at = extent.end
-    return PastRetention(max(before, at), True)
+        if offset >= topic.next:
+            return PastRetention(max(before, offset), False)
+        extent = topic.extents.at(offset)
+        if extent.stamp_ms > oldest_ms and (excess_bytes <= 0 or extent.end == topic.next):
+            return PastRetention(max(before, offset), False)
+        excess_bytes -= extent.size
+        offset = extent.end
+    return PastRetention(max(before, offset), True)
 
 
 def trim(state: State, entry: Entry, command: cmd.TrimTopic) -> Body:
@@ -163,6 +167,7 @@ def trim(state: State, entry: Entry, command: cmd.TrimTopic) -> Body:
             f"before is {before}, and the next message of topic {topic.name} will be {topic.next}",
             f"give an offset from {topic.trimmed} to {topic.next}",
         )
+
     count = before - topic.trimmed
     if count <= 0:
         return {"trimmed": 0}
@@ -177,11 +182,11 @@ def trim(state: State, entry: Entry, command: cmd.TrimTopic) -> Body:
 
 def _cut_leases(state: State, topic: Queue, before: int) -> None:
     for lease in state.leases_of(topic):
-        kept = [span._replace(first=max(span.first, before)) for span in lease.spans if span.end > before]
-        lost = [span._replace(end=min(span.end, before)) for span in lease.spans if span.first < before]
-        if lost:
-            state.count_returned(lease, lost)
-            lease.spans = kept
+        remaining = [span._replace(first=max(span.first, before)) for span in lease.spans if span.end > before]
+        trimmed = [span._replace(end=min(span.end, before)) for span in lease.spans if span.first < before]
+        if trimmed:
+            state.count_returned(lease, trimmed)
+            lease.spans = remaining
             state.wake_group(topic.name, lease.group.name)  # The group may be able to lease more messages.
-            if not kept:
+            if not remaining:
                 state.remove_lease(lease)

@@ -58,6 +58,7 @@ def transact(state: State, entry: Entry, command: cmd.Transact) -> Body:
         _check_leases(state, entry, writes)
     _check_tables(writes)
     _check_queues(state, entry, command)
+
     try:
         return {"version": entry.index, "sums": sums, "offsets": _carry_out(state, entry, command, writes)}
     except PenstockError as error:
@@ -75,15 +76,16 @@ def _expected(state: State, name: str, key: str, version: int | None) -> tuple[T
     table = state.table(name)
     stored = table.stored(key)
     row = None if stored is None or stored.is_over(state.stamp_ms) else stored
-    found = ABSENT if row is None else row.version
-    if version is None or version == found or (version == PRESENT and row is not None):
+    actual_version = ABSENT if row is None else row.version
+    if version is None or version == actual_version or (version == PRESENT and row is not None):
         return table, stored, row
-    there = "does not exist" if row is None else f"has version {found}"
-    wanted = {ABSENT: "not to exist", PRESENT: "to exist"}.get(version, f"to have version {version}")
+
+    actual_text = "does not exist" if row is None else f"has version {actual_version}"
+    expected_text = {ABSENT: "not to exist", PRESENT: "to exist"}.get(version, f"to have version {version}")
     raise Conflict(
-        f"the row {key!r} of {name} {there}, and was expected {wanted}",
+        f"the row {key!r} of {name} {actual_text}, and was expected {expected_text}",
         "another client changed the row first: read it again, and retry",
-        name, key, found,
+        name, key, actual_version,
     )  # fmt: skip
 
 
@@ -95,30 +97,32 @@ def _writes(state: State, entry: Entry, command: cmd.Transact, bodies: list[byte
     writes: list[Write] = []
     sums: list[int] = []
     for value, put in zip(bodies, (cmd.Put(*fields) for fields in command.puts), strict=False):
-        table, stored, before = _expected(state, put.table, put.key, put.version)
+        table, stored, live_row = _expected(state, put.table, put.key, put.version)
         ttl_ms = table.options.ttl_ms if put.ttl_ms is None else put.ttl_ms
-        writes.append(Write(table, put.key, stored, _row(entry, value, before, ttl_ms, put.lease or 0)))
-    for add_to in (cmd.Add(*fields) for fields in command.adds):
-        table, stored, before = _expected(state, add_to.table, add_to.key, None)
-        sums.append(_sum(add_to, before))
-        row = _row(entry, msgpack.packb(sums[-1]), before, table.options.ttl_ms, 0)
-        if before is not None:
-            row = row._replace(expires_ms=before.expires_ms, lease=before.lease)
-        writes.append(Write(table, add_to.key, stored, row))
-    for remove in (cmd.Remove(*fields) for fields in command.removes):
-        table, stored, _ = _expected(state, *remove)
-        writes.append(Write(table, remove.key, stored, None))
+        writes.append(Write(table, put.key, stored, _row(entry, value, live_row, ttl_ms, put.lease or 0)))
+
+    for increment in (cmd.Add(*fields) for fields in command.adds):
+        table, stored, live_row = _expected(state, increment.table, increment.key, None)
+        sums.append(_sum(increment, live_row))
+        row = _row(entry, msgpack.packb(sums[-1]), live_row, table.options.ttl_ms, 0)
+        if live_row is not None:
+            row = row._replace(expires_ms=live_row.expires_ms, lease=live_row.lease)
+        writes.append(Write(table, increment.key, stored, row))
+
+    for removal in (cmd.Remove(*fields) for fields in command.removes):
+        table, stored, _ = _expected(state, *removal)
+        writes.append(Write(table, removal.key, stored, None))
     return writes, sums
 
 
-def _row(entry: Entry, value: bytes, before: Row | None, ttl_ms: int | None, lease: int) -> Row:
-    created = entry.index if before is None else before.created
+def _row(entry: Entry, value: bytes, old_row: Row | None, ttl_ms: int | None, lease: int) -> Row:
+    created = entry.index if old_row is None else old_row.created
     return Row(value, entry.index, created, 0 if ttl_ms is None else entry.stamp_ms + ttl_ms, lease)
 
 
 def _check_leases(state: State, entry: Entry, writes: list[Write]) -> None:
     """Check that the session holds each lease that a written row is bound to, and does not exceed BOUND_MAX."""
-    new = 0
+    new_count = 0
     for table, key, _, row in writes:
         if row is None or not row.lease:
             continue
@@ -128,9 +132,9 @@ def _check_leases(state: State, entry: Entry, writes: list[Write]) -> None:
             raise LeaseLost(
                 f"lease {row.lease} has ended or is not yours", "a row can only belong to a lease that you have"
             )
-        new += (table.id, key) not in state.bound.get(row.lease, ())
-    if new:
-        check_bound(state, entry, new)
+        new_count += (table.id, key) not in state.bound.get(row.lease, ())
+    if new_count:
+        check_bound(state, entry, new_count)
 
 
 def _integer(value: bytes) -> int | None:
@@ -142,13 +146,14 @@ def _integer(value: bytes) -> int | None:
     return number if type(number) is int else None
 
 
-def _sum(change: cmd.Add, before: Row | None) -> int:
+def _sum(change: cmd.Add, old_row: Row | None) -> int:
     name = f"{change.key!r} of {change.table}"
-    number = 0 if before is None else _integer(before.value)
+    number = 0 if old_row is None else _integer(old_row.value)
     if number is None:
         raise InvalidArgument(f"the row {name} is no integer", "add works only on rows that hold an integer")
     total = number + change.amount
-    version = 0 if before is None else before.version
+    version = 0 if old_row is None else old_row.version
+
     if change.low is not None and total < change.low:
         bound = f"below {change.low}"
     elif change.high is not None and total > change.high:
@@ -162,15 +167,17 @@ def _sum(change: cmd.Add, before: Row | None) -> int:
 
 def _check_tables(writes: list[Write]) -> None:
     """Raise QueueFull if the writes would exceed a table's limits. Expired rows count until they are deleted."""
-    rows: dict[str, tuple[Table, int, int]] = {}
-    for table, key, before, row in writes:
+    growth: dict[str, tuple[Table, int, int]] = {}
+    for table, key, old_row, row in writes:
         if table.options.max_rows is None and table.options.max_bytes is None:
             continue
-        _, count, size = rows.get(table.name, (table, 0, 0))
-        count += (row is not None) - (before is not None)
-        size += (0 if row is None else size_of(key, row.value)) - (0 if before is None else size_of(key, before.value))
-        rows[table.name] = table, count, size
-    for table, count, size in rows.values():
+        _, count, size = growth.get(table.name, (table, 0, 0))
+        count += (row is not None) - (old_row is not None)
+        size += (0 if row is None else size_of(key, row.value)) - (
+            0 if old_row is None else size_of(key, old_row.value)
+        )
+        growth[table.name] = table, count, size
+    for table, count, size in growth.values():
         table.check_room(count, size)
 
 
@@ -179,27 +186,28 @@ def _check_queues(state: State, entry: Entry, command: cmd.Transact) -> None:
 
     Raises LeaseLost, QueueFull and other errors.
     """
-    wanted = Wanted()
+    additions = Wanted()
     settled: defaultdict[int, list[tuple[int, int]]] = defaultdict(list)
     for lease_id, ranges in command.acks:
         settled[lease_id] += ranges
     for lease_id, ranges, size in command.completes:
         settled[lease_id] += ranges
-        wanted.add_results(state, own_lease(state, entry, lease_id), ranges, size)
+        additions.add_results(state, own_lease(state, entry, lease_id), ranges, size)
     for lease_id, all_ranges in settled.items():
         lease = own_lease(state, entry, lease_id)
         if lease.split(tuple(all_ranges)) is None:
             raise not_held(lease, tuple(all_ranges))
+
     kinds: defaultdict[str, list[str | None]] = defaultdict(list)
     ids: set[tuple[str, str]] = set()
     for batch in command.sends:
         batch = cmd.AppendMessages(*batch)
         queue = state.queue(batch.queue)
-        asked = batch.properties
-        wanted.add(queue.name, batch.count, batch.size)
-        if asked is not None:
-            check(state, queue, asked)
-            for id in asked.get("ids", ()):
+        properties = batch.properties
+        additions.add(queue.name, batch.count, batch.size)
+        if properties is not None:
+            check(state, queue, properties)
+            for id in properties.get("ids", ()):
                 if (queue.name, id) in ids:
                     raise AlreadyExists(
                         f"two messages for {queue.name} have the id {id!r}", "each id can be used only once"
@@ -207,11 +215,12 @@ def _check_queues(state: State, entry: Entry, command: cmd.Transact) -> None:
                 ids.add((queue.name, id))
         if queue.kind == QUEUE:
             kinds[queue.name] += batch.kinds if isinstance(batch.kinds, tuple) else [batch.kinds]
-    wanted.check(state)
+
+    additions.check(state)
     user = state.user_in(entry.session)
-    for name, some in kinds.items():
+    for name, queue_kinds in kinds.items():
         queue = state.queues[name]
-        queue.groups[""].check_kinds(queue.next, tuple(some), user, state.protocol)
+        queue.groups[""].check_kinds(queue.next, tuple(queue_kinds), user, state.protocol)
 
 
 # -- changes -----------------------------------------------------------------------------------------------------------
@@ -226,14 +235,16 @@ def _carry_out(state: State, entry: Entry, command: cmd.Transact, writes: list[W
         state.replace_row(*write)
     for lease_id, ranges in command.acks:
         ack(state, entry, cmd.Ack(lease_id, ranges))
+
     total = len(command.puts)
     total += sum([count for _, ranges, _ in command.completes for _, count in ranges])
     total += sum([batch[1] for batch in command.sends])
     bodies = Bodies(entry.index, len(command.puts), total)
     for lease_id, ranges, size in command.completes:
-        taken = take_jobs(state, entry, lease_id, ranges, bodies.start)
-        end_jobs(state, entry, taken, bodies, size, command.plain)
+        jobs = take_jobs(state, entry, lease_id, ranges, bodies.start)
+        end_jobs(state, entry, jobs, bodies, size, command.plain)
         bodies = bodies._replace(start=bodies.start + sum([count for _, count in ranges]))
+
     batches = [cmd.AppendMessages(*fields) for fields in command.sends]
     offsets = add_all(state, entry, batches, bodies)
     if total - bodies.start > 1:

@@ -16,23 +16,27 @@ QUEUES_MAX = 100  # The most queues in whose code tables one value appears.
 def put(state: State, entry: Entry, command: cmd.PutValue) -> Body:
     """Claim a value, and add the part in the payload if there is one. The reply says how many bytes are stored."""
     id = command.id
-    before = state.values.get(command.id)
-    value = before or Value(command.size)
+    old_value = state.values.get(command.id)
+    value = old_value or Value(command.size)
     if value.size != command.size:
         raise InvalidArgument(f"the value {id} has {value.size} bytes, and not {command.size}", "give it another id")
     if command.start > value.stored:
         raise missing(id)
+
     if command.job is not None:
         value = value._replace(job=command.job)
     elif entry.session not in value.sessions:
-        value = value._replace(sessions=(*[it for it in value.sessions if it in state.sessions], entry.session))
+        value = value._replace(
+            sessions=(*[session_id for session_id in value.sessions if session_id in state.sessions], entry.session)
+        )
     if command.queue and command.queue not in value.queues:
         value = value._replace(queues=(*value.queues, command.queue)[-QUEUES_MAX:])
     if command.start == value.stored < command.end:
         if entry.payload:
             state.values.add_part(id, command.end, entry.index)
         value = value._replace(stored=command.end)
-    state.values.put(id, value._replace(is_code=value.is_code or command.is_code), before)
+
+    state.values.put(id, value._replace(is_code=value.is_code or command.is_code), old_value)
     state.changes += 1
     return {"stored": value.stored}
 
@@ -41,8 +45,8 @@ def release(state: State, entry: Entry, command: cmd.ReleaseValues) -> Body:
     """End the claims of the session, and of any job, on these values."""
     for id in command.ids:
         if (value := state.values.get(id)) is not None:
-            others = tuple([it for it in value.sessions if it != entry.session])
-            state.values.put(id, value._replace(sessions=others, job=None), value)
+            other_sessions = tuple([session_id for session_id in value.sessions if session_id != entry.session])
+            state.values.put(id, value._replace(sessions=other_sessions, job=None), value)
     return {}
 
 

@@ -15,7 +15,7 @@ logger = logging.getLogger("penstock.audit")
 
 
 class AuditHash:
-    """Logs the hash of the newest audit record once an hour. The main loop must call `look` regularly."""
+    """Logs the hash of the newest audit record once an hour. The main loop must call `log_if_due` regularly."""
 
     def __init__(self) -> None:
         self._due_ms = 0

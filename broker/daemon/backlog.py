@@ -62,10 +62,10 @@ class Arrival:
 
         The size of the unread requests is estimated from the requests that the loop has read since the last check.
         """
-        seen = self.seen
+        previous = self.seen
         self.seen = (self.read_bytes, self.read_count)
-        size = self.seen[0] - seen[0]
-        count = self.seen[1] - seen[1]
+        size = self.seen[0] - previous[0]
+        count = self.seen[1] - previous[1]
         if count:
             self.weight = 1 + REQUEST_BYTES * count / max(size, 1)
         return self.held_bytes + self.weight * max(0, self.socket.received_bytes() - self.read_bytes)
@@ -74,8 +74,8 @@ class Arrival:
 class Backlog:
     """Tracks the memory used by the unprocessed requests of all connections.
 
-    `arrivals` maps file descriptors to connections. Call `look` when `fileno` is readable, but not before the time
-    `look_s`. Always call it at the time `all_s`.
+    `arrivals` maps file descriptors to connections. Call `check` when `fileno` is readable, but not before the time
+    `next_check_s`. Always call it at the time `next_full_check_s`.
     """
 
     def __init__(self, arrivals: Mapping[int, Arrival]) -> None:
@@ -98,23 +98,27 @@ class Backlog:
     def forget(self, descriptor: int) -> None:
         self._bytes.pop(descriptor, None)
 
-    def look(self, bytes_max: int, before: int) -> Arrival | None:
+    def look(self, bytes_max: int, number_limit: int) -> Arrival | None:
         """Return the connection with the most unprocessed data if the total exceeds `bytes_max`, or else None.
 
-        Only connections whose `number` is lower than `before` can be returned.
+        Only connections whose `number` is lower than `number_limit` can be returned.
         """
-        changed = self._changes.changed(len(self._arrivals) + 1)
+        active_fds = self._changes.changed(len(self._arrivals) + 1)
         now_s = time.monotonic()
         if now_s >= self.all_s:
             self.all_s = now_s + max(ALL_MS, len(self._arrivals)) / 1000
-            if (used_s := time.process_time()) - self._used_s >= BUSY_S:
-                self._used_s = used_s
-                changed = [*self._arrivals]
+            if (cpu_time_s := time.process_time()) - self._used_s >= BUSY_S:
+                self._used_s = cpu_time_s
+                active_fds = [*self._arrivals]
+
         # A check takes about 15 us per connection, so it runs less often when there are many connections.
-        self.look_s = now_s + max(BACKLOG_MS, len(changed)) / 1000 if changed else now_s
-        self._bytes |= {at: self._arrivals[at].backlog_bytes() for at in changed if at in self._arrivals}
+        self.look_s = now_s + max(BACKLOG_MS, len(active_fds)) / 1000 if active_fds else now_s
+        self._bytes |= {fd: self._arrivals[fd].backlog_bytes() for fd in active_fds if fd in self._arrivals}
         if sum(self._bytes.values()) <= bytes_max:
             return None
-        self._bytes = {at: arrival.backlog_bytes() for at, arrival in self._arrivals.items()}
-        known = {self._arrivals[at]: size for at, size in self._bytes.items() if self._arrivals[at].number < before}
-        return max(known, key=lambda arrival: known[arrival]) if sum(known.values()) > bytes_max else None
+
+        self._bytes = {fd: arrival.backlog_bytes() for fd, arrival in self._arrivals.items()}
+        sizes = {
+            self._arrivals[fd]: size for fd, size in self._bytes.items() if self._arrivals[fd].number < number_limit
+        }
+        return max(sizes, key=lambda arrival: sizes[arrival]) if sum(sizes.values()) > bytes_max else None

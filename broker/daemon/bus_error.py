@@ -23,29 +23,31 @@ from ..storage.disk_reserve import is_full
 
 
 @contextmanager
-def explaining_bus_errors(folder: Path) -> Iterator[None]:
-    """Within the block, exit with code 1 and an explanation if SIGBUS arrives while the disk of `folder` is full."""
+def explaining_bus_errors(directory: Path) -> Iterator[None]:
+    """Within the block, exit with code 1 and an explanation if SIGBUS arrives while the disk of `directory` is full."""
     install = ctypes.CDLL(None).signal
     install.argtypes = (ctypes.c_int, ctypes.c_void_p)
     install.restype = ctypes.c_void_p
 
-    def handle(number: int) -> None:
-        install(number, None)  # Restore the default action, which ends the process.
+    def handle(signal_number: int) -> None:
+        install(signal_number, None)  # Restore the default action, which ends the process.
         try:
-            if is_full(folder):
-                _write_error(f"error: the broker stopped: the disk of {folder} is full\nhint: {make_room(folder)}\n")
+            if is_full(directory):
+                _write_error(
+                    f"error: the broker stopped: the disk of {directory} is full\nhint: {make_room(directory)}\n"
+                )
                 os._exit(1)  # LMDB is in the middle of a call, so the store cannot be closed.
             _write_error("Fatal Python error: Bus error\n\n")
             faulthandler.dump_traceback(2)
         finally:
-            signal.raise_signal(number)
+            signal.raise_signal(signal_number)
 
     handler = ctypes.CFUNCTYPE(None, ctypes.c_int)(handle)
-    before = install(signal.SIGBUS, ctypes.cast(handler, ctypes.c_void_p))
+    old_handler = install(signal.SIGBUS, ctypes.cast(handler, ctypes.c_void_p))
     try:
         yield
     finally:
-        install(signal.SIGBUS, before)
+        install(signal.SIGBUS, old_handler)
 
 
 def _write_error(text: str) -> None:

@@ -38,17 +38,17 @@ logger = logging.getLogger("penstock.clients")
 class ClientAccess:
     """Keeps the set of accepted client keys in sync with the replicated state.
 
-    Call `look` in every iteration of the main loop, and before any reply. `own` is this node's public key.
+    Call `sync` in every iteration of the main loop, and before any reply. `public_key` is this node's public key.
     """
 
-    def __init__(self, node: Node, client_socket: ClientSocket, own: str, files: LateFiles) -> None:
+    def __init__(self, node: Node, client_socket: ClientSocket, public_key: str, files: LateFiles) -> None:
         """Derive the initial admin user's credentials if there are no users yet. This takes about half a second.
 
         Raises StartError if the password file is unreadable or invalid.
         """
         self._node = node
         self._client_socket = client_socket
-        self._own = node.around.about["key"] = own
+        self._own = node.around.about["key"] = public_key
         self._files = files
         self._seen: tuple[object, ...] = ()
         self._passwords: set[bytes] = set()  # The public keys derived from the first user's password.
@@ -64,34 +64,40 @@ class ClientAccess:
         node = self._node
         raft = self._node.raft
         state = self._node.context.state
+
         if not self._knows_all:
             # A replica may still lack the newest user keys and refuse a client. That is harmless, because clients try
             # all nodes and the primary has the keys.
             self._knows_all = raft.has_committed or raft.primary not in (0, raft.node)
-        is_wanted = not state.access.realm and self._first is not None and raft.has_committed
+
+        needs_first_user = not state.access.realm and self._first is not None and raft.has_committed
         # Write the password file before proposing the user, so that a crash cannot lose the password.
-        if is_wanted and node.first_user is None and self._has_password_file():
+        if needs_first_user and node.first_user is None and self._has_password_file():
             node.first_user = self._first
             self._is_tried = True
-        seen = state.access, self._knows_all, raft.member_history[-1]
-        if seen == self._seen:
+
+        current_state = state.access, self._knows_all, raft.member_history[-1]
+        if current_state == self._seen:
             return
-        self._seen = seen
+        self._seen = current_state
+
         nodes = nodes_for_clients(raft, state, node.around.about)
         if state.access.realm:
             self._follow(state.access)
             self._files.write(ADDRESS_FILE, f"{Address(state.access.realm, nodes, raft.member_history[-1][0])}\n")
-        former = {*node.around.node_keys}
+
+        old_node_keys = {*node.around.node_keys}
         node_keys = {raw(key) for key in (self._own, *nodes.values()) if key}
         node.around.node_keys.clear()
         # Update the set in place, because other objects hold a reference to it.
         node.around.node_keys.update(node_keys)
+
         gate = self._client_socket.gate
         # Node keys come last, so that a user cannot override one by adding the same key.
         gate.keys = node.accepted_keys() | dict.fromkeys(node_keys)
         gate.caller_of = lambda public: None if public in node_keys else state.access.caller(public)
         gate.knows_all_keys = self._knows_all and bool(state.access.realm)
-        self._client_socket.cut(name for name, key in node.around.keys.items() if key in former - node_keys)
+        self._client_socket.cut(name for name, key in node.around.keys.items() if key in old_node_keys - node_keys)
 
     def _has_password_file(self) -> bool:
         return not self._password or self._files.write(LOGIN_FILE, f"{self._password}\n")
@@ -99,15 +105,17 @@ class ClientAccess:
     def _follow(self, access: AccessTable) -> None:
         """Handle a change of users: delete the initial password file once its password is no longer valid."""
         passwords = {public for public, key in access.keys.items() if (key.kind, key.user) == (PASSWORD, ADMIN_ID)}
-        first = self._first
+        command = self._first
         self._first = None
         # Another node may have created the initial admin user first, with a different password.
-        was_tried = self._is_tried
+        had_proposed = self._is_tried
         self._node.first_user = None
-        if self._passwords - passwords or (was_tried and first is not None and access.realm != first.realm):
+
+        if self._passwords - passwords or (had_proposed and command is not None and access.realm != command.realm):
             self._files.remove(LOGIN_FILE)
-        elif was_tried and self._password:
+        elif had_proposed and self._password:
             logger.info("the first user is %s, with the password in %s", ADMIN, self._files.folder / LOGIN_FILE)
+
         self._passwords = passwords
         self._password = ""
         self._is_tried = False

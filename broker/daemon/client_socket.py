@@ -58,7 +58,7 @@ LAST_MESSAGES_S = 0.1  # How long a closed connection's last messages may still 
 class Guests(NamedTuple):
     """Who may connect to the broker of a study, besides its program.
 
-    Clients at the endpoint `for_readers` cannot change anything. If the broker has the keys `own`, it also listens at
+    Clients at the endpoint `for_readers` cannot change anything. If the broker has `node_keys`, it also listens at
     `for_nodes`, where it admits only the public keys `pools` and `readers`.
     """
 
@@ -72,8 +72,8 @@ class Guests(NamedTuple):
 class ClientSocket:
     """The socket on which the broker serves clients. Only one thread may use it.
 
-    `own` is this node's key pair, or None if authentication is disabled. `is_member` says whether the node belongs to a
-    cluster whose nodes have keys. The `keys` attribute maps each connection to its public key.
+    `node_keys` is this node's key pair, or None if authentication is disabled. `is_member` says whether the node
+    belongs to a cluster whose nodes have keys. The `keys` attribute maps each connection to its public key.
     """
 
     def __init__(
@@ -82,7 +82,7 @@ class ClientSocket:
         frame_max: int,
         limits: Limits,
         counters: Counters,
-        own: KeyPair | None = None,
+        node_keys: KeyPair | None = None,
         is_member: bool = False,
     ) -> None:
         seed_routes()
@@ -97,23 +97,27 @@ class ClientSocket:
             (zmq.HEARTBEAT_TIMEOUT, 3 * HEARTBEAT_MS), (zmq.ROUTER_MANDATORY, 1), (zmq.BACKLOG, 1024),
         ):  # fmt: skip
             self._socket.setsockopt(option, value)
+
         self._first_route = self._learn_route()
         self._counters = counters
         self.gate = ConnectionGate(self._context, counters)
         self.flow = FlowControl(self.gate, counters)
         self.keys: dict[bytes, bytes] = {}
         self.listeners: set[bytes] = set()  # The connections that are told about a large reply before it is sent.
-        if own is not None:
-            self._use_keys(own)
+
+        if node_keys is not None:
+            self._use_keys(node_keys)
         self.change_limits(limits)
         self.gate.open(self._socket)
         self.endpoints = [self._bind(endpoint) for endpoint in endpoints]
+
         self.signalled = False  # Whether the file descriptor passed to `watch` became readable.
         self._fd = -1
         self._poller, self._without_clients = zmq.Poller(), zmq.Poller()
         self._poller.register(self._socket, zmq.POLLIN)
         # Polling this list is faster than reading the socket's EVENTS option, which goes through an enum.
         self._alone = [(self._socket, POLLIN)]
+
         # The client connections, keyed by connection number as the string that libzmq reports.
         self._connections: dict[str, Connection] = {}
         # The client connections, keyed by name (the connection number as bytes).
@@ -123,11 +127,11 @@ class ClientSocket:
         self._new_first = False
         self._drained = False  # Whether the last `receive` emptied the socket.
 
-    def _use_keys(self, own: KeyPair) -> None:
+    def _use_keys(self, node_keys: KeyPair) -> None:
         """Accept only encrypted connections on endpoints that are bound after this call."""
         self.gate.keys = {}
         self._socket.setsockopt(zmq.CURVE_SERVER, 1)
-        self._socket.setsockopt(zmq.CURVE_SECRETKEY, own.secret.encode())
+        self._socket.setsockopt(zmq.CURVE_SECRETKEY, node_keys.secret.encode())
 
     def let_in(self, guests: Guests) -> None:
         """Listen for the guests of a private broker, and add their endpoints to `endpoints`. Raises StartError.
@@ -143,18 +147,18 @@ class ClientSocket:
             self._socket.setsockopt(zmq.CURVE_SECRETKEY, guests.own.secret.encode())
             self.endpoints.append(self._bind(guests.for_nodes))
 
-    def encrypt(self, own: KeyPair) -> None:
+    def encrypt(self, node_keys: KeyPair) -> None:
         """Switch to encrypted connections: close all connections and bind the same endpoints again.
 
         Raises StartError if another process has taken one of the endpoints in the meantime.
         """
         until_s = time.monotonic() + UNBIND_S
-        unbound = self.gate.unbound + len(self.endpoints)
+        expected_unbound = self.gate.unbound + len(self.endpoints)
         for endpoint in self.endpoints:
             self._socket.unbind(endpoint)
-        while self.gate.unbound < unbound and time.monotonic() < until_s:
+        while self.gate.unbound < expected_unbound and time.monotonic() < until_s:
             time.sleep(0.001)
-        self._use_keys(own)
+        self._use_keys(node_keys)
         self.endpoints = [self._bind(endpoint) for endpoint in self.endpoints]
         self.cut(self._names)
 
@@ -241,6 +245,7 @@ class ClientSocket:
         self.signalled = False
         size = 0
         new_max = messages_max
+
         if flow.held:
             flow.release()
         if flow.lines and messages_max:
@@ -252,16 +257,18 @@ class ClientSocket:
         elif not (messages_max and zmq_poll(self._alone, 0)) and not self._wait(wait_ms(), messages_max > 0):
             self._drained = messages_max > 0
             return received
+
         self._drained = False
         for count in range(new_max):
             try:
-                first = receive(NOBLOCK, copy=False)
+                route_frame = receive(NOBLOCK, copy=False)
             except zmq.Again:
                 self._drained = True
                 break
-            number = first.get(NUMBER)
-            connection = connections[number] if number in connections else self._register_connection(first)
-            frame = first
+            number = route_frame.get(NUMBER)
+            connection = connections[number] if number in connections else self._register_connection(route_frame)
+
+            frame = route_frame
             frames = []
             read_bytes = 0
             while frame.more:
@@ -270,6 +277,7 @@ class ClientSocket:
                 frames.append(frame.bytes)
                 length = len(frame.bytes) + connection.seal_bytes
                 read_bytes += length + (2 if length < 256 else 9)  # Include the frame header.
+
             size += read_bytes
             connection.arrival.read_bytes += read_bytes
             connection.arrival.read_count += 1
@@ -277,6 +285,7 @@ class ClientSocket:
                 flow.hold(connection, frames)
             else:
                 received.append((connection.name, frames))
+
             if size >= bytes_max:
                 break
             # The first request is usually the only one waiting, and polling for more is cheaper than catching
@@ -284,6 +293,7 @@ class ClientSocket:
             if not count and not zmq_poll(self._alone, 0):
                 self._drained = True
                 break
+
         if self._new_first and flow.lines and size < bytes_max:
             received += flow.take(messages_max, bytes_max - size)
         return received
@@ -303,28 +313,30 @@ class ClientSocket:
 
     def put_back(self, postponed: list[Message]) -> None:
         """Requeue requests that the node has postponed. They are returned again in order, before newer requests."""
-        of_each: dict[bytes, list[Frames]] = {}
+        by_connection: dict[bytes, list[Frames]] = {}
         for name, frames in postponed:
-            of_each.setdefault(name, []).append(frames)
-        for name, some in of_each.items():
+            by_connection.setdefault(name, []).append(frames)
+        for name, requests in by_connection.items():
             if name in self._names:
-                self.flow.put_back(self._names[name], some)
+                self.flow.put_back(self._names[name], requests)
 
-    def _register_connection(self, first: zmq.Frame) -> Connection:
+    def _register_connection(self, route_frame: zmq.Frame) -> Connection:
         """Register a new connection, given the first frame of its first message."""
-        number = str(first.get(NUMBER))
-        route = first.bytes
+        number = str(route_frame.get(NUMBER))
+        route = route_frame.bytes
         name = number.encode()
-        arrival = self.gate.arrival(int(first.get(zmq.SRCFD)), int(number), name)
+        arrival = self.gate.arrival(int(route_frame.get(zmq.SRCFD)), int(number), name)
         connection = self._connections[number] = self._names[name] = Connection(name, route, arrival)
         # The Peer-Address property is available even if the client has already disconnected.
-        connection.host = host_of(str(first.get(PEER)))
+        connection.host = host_of(str(route_frame.get(PEER)))
+
         if route[:1] == b"\0" and not self._is_given(route):
             # This client chose a routing id that libzmq may later assign itself, which would abort the process. Ignore
             # the client, exactly as if the id were in use, so that it cannot probe which ids are in use.
             connection.is_held = True
             connection.is_served = False
-        self.keys[name] = key = bytes.fromhex(str(first.get(KEY_NAME)))
+
+        self.keys[name] = key = bytes.fromhex(str(route_frame.get(KEY_NAME)))
         connection.seal_bytes = SEAL_BYTES if key not in (NO_KEY, READERS) else 0
         connection.load = load = self.gate.load_of(key)
         if load is not None:
@@ -346,6 +358,7 @@ class ClientSocket:
             if name not in names:
                 self._counters.dropped_replies += 1
                 continue  # The connection was closed some time ago.
+
             connection = names[name]
             size = sum(map(len, frames))
             try:
@@ -360,6 +373,7 @@ class ClientSocket:
                     raise
                 self._counters.dropped_replies += 1
                 lost.append(name)
+
             connection.sent_bytes += HEADERS_BYTES + 4 * connection.seal_bytes + size
             if connection.sent_bytes > connection.allowed_bytes:
                 self.flow.check(connection)
@@ -384,8 +398,8 @@ class ClientSocket:
         """Forget closed connections whose last messages have been received, and return their names."""
         names: list[bytes] = []
         ended = self.gate.ended
-        before_s = time.monotonic() - LAST_MESSAGES_S
-        while ended and self._drained and ended[0][0] < before_s:
+        cutoff_s = time.monotonic() - LAST_MESSAGES_S
+        while ended and self._drained and ended[0][0] < cutoff_s:
             _, name = ended.popleft()
             connection = self._names.pop(name, None)
             if connection is not None:

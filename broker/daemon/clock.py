@@ -46,6 +46,7 @@ class Clock:
         self._asleep_ns = _asleep_ns()
         slept_ms = (self._asleep_ns - before_ns) // 1_000_000
         self.slept_ms = slept_ms if slept_ms >= SLEEP_MS else 0
+
         before_ns = _elapsed_ns()
         wall_ns = time.time_ns()
         after_ns = _elapsed_ns()
@@ -79,6 +80,7 @@ class ClockLog:
                 _way(offset_ms - self._offset_ms, "{} more", "{} less"),
             )
         self._offset_ms = offset_ms
+
         if abs(context.clock_ahead_ms) < APART_MS:
             self._due_ms = now_ms + APART_FOR_MS
         elif now_ms >= self._due_ms:

@@ -99,6 +99,7 @@ class ConnectionGate:
         self.caller_of: Callable[[bytes], Caller | None] = lambda public: None
         self.user_connections = self.user_connection_rate = 0  # The per-user limits from the configuration.
         self.loads: dict[int, UserLoad] = {}  # Each user's connection count and rate limiters, keyed by user id.
+
         self._files = free_files()
         # Connections to close, each with the time at which to close it.
         self.revoked: deque[tuple[float, KernelSocket]] = deque()
@@ -112,6 +113,7 @@ class ConnectionGate:
         self._late: list[tuple[float, int, list[bytes]]] = []
         # The monotonic time up to which the broker's loop has read all requests. It is infinite while the loop is idle.
         self.read_s = 0.0
+
         self._counters = counters
         self._numbers = itertools.count(1)
         self._arrivals: dict[int, Arrival] = {}  # The accepted client connections, keyed by file descriptor.
@@ -121,6 +123,7 @@ class ConnectionGate:
         self._log_lines: dict[str, tuple[float, int]] = {}
         # Protects `_log_lines` and the counters, because the broker's loop also closes connections.
         self._lock = threading.Lock()
+
         self._zap, self._monitor = context.socket(zmq.ROUTER), context.socket(zmq.PAIR)
         self._zap.bind(ZAP_ENDPOINT)
         # Do not limit the queue of monitor events, because libzmq would stop serving clients while it is full.
@@ -174,14 +177,14 @@ class ConnectionGate:
         with self._lock:
             self._counters.closed_connections += 1
 
-    def log(self, what: str, reason: str) -> None:
+    def log(self, action: str, reason: str) -> None:
         """Log a warning, at most once per LOG_S for each reason, because a client may reconnect over and over."""
         now_s = time.monotonic()
         with self._lock:
             next_s, skipped = self._log_lines.get(reason, (0.0, 0))
             self._log_lines[reason] = (next_s, skipped + 1) if now_s < next_s else (now_s + LOG_S, 0)
         if now_s >= next_s:
-            logger.warning("%s: %s%s", what, reason, f" ({skipped} more since the last such line)" if skipped else "")
+            logger.warning("%s: %s%s", action, reason, f" ({skipped} more since the last such line)" if skipped else "")
 
     # -- the gate's thread -------------------------------------------------------------------------------------------
 
@@ -191,25 +194,27 @@ class ConnectionGate:
             poller.register(source, zmq.POLLIN)
         try:
             while self._stopped.fileno() not in (ready := self._wait(poller)):
-                before = next(self._numbers)
+                number_limit = next(self._numbers)
                 # libzmq reports a connection before it sends the ZAP request for it. So read the ZAP requests first,
                 # then the events, and answer last.
-                questions = self._read(self._zap)
+                requests = self._read(self._zap)
                 for event in self._read(self._monitor):
                     self._follow(event)
+
                 if self._undecided:
-                    questions = [*self._undecided, *questions]
+                    requests = [*self._undecided, *requests]
                     self._undecided.clear()
-                for question in questions:
-                    self._admit(question)
+                for request in requests:
+                    self._admit(request)
                 while self._late and time.monotonic() >= self._late[0][0]:
                     self._admit(heappop(self._late)[-1], has_waited=True)
                 while self.revoked and time.monotonic() >= self.revoked[0][0]:
                     self.close_connection(self.revoked.popleft()[1], "its key was revoked, or its client was kicked")
+
                 if self._ungreeted:
-                    self._look_at_ungreeted(before)
+                    self._look_at_ungreeted(number_limit)
                 if self._backlog.fileno() in ready or time.monotonic() >= self._backlog.all_s:
-                    self._look_at_backlog(before)
+                    self._look_at_backlog(number_limit)
         # The broker's loop re-raises this error, because no client can connect once this thread has died.
         except BaseException as error:
             self.error = error
@@ -240,10 +245,10 @@ class ConnectionGate:
         event = socket_event(message)
         fd = event.value
         if event.event == ACCEPTED:
-            found = KernelSocket.of(fd)
-            if found is not None:
-                self._arrivals[fd] = self._ungreeted[fd] = Arrival(next(self._numbers), found)
-                self._backlog.watch(found)
+            kernel_socket = KernelSocket.of(fd)
+            if kernel_socket is not None:
+                self._arrivals[fd] = self._ungreeted[fd] = Arrival(next(self._numbers), kernel_socket)
+                self._backlog.watch(kernel_socket)
         elif event.event == DISCONNECTED:
             self._ungreeted.pop(fd, None)
             self._backlog.forget(fd)
@@ -253,25 +258,26 @@ class ConnectionGate:
         elif event.event == UNBOUND:
             self.unbound += 1
 
-    def _admit(self, question: list[bytes], has_waited: bool = False) -> None:
+    def _admit(self, request: list[bytes], has_waited: bool = False) -> None:
         """Answer a ZAP request. If authentication is enabled, only clients with an accepted key are admitted.
 
         The frames of the reply are: version, request id, status code, status text, user id and metadata.
         """
-        *envelope, _, address, _, _ = question[:8]
-        key = question[8] if question[8:] else NO_KEY  # With CURVE, the only credential is the public key.
-        if self.keys is None and (key or question[4] == READERS):
+        *envelope, _, address, _, _ = request[:8]
+        key = request[8] if request[8:] else NO_KEY  # With CURVE, the only credential is the public key.
+        if self.keys is None and (key or request[4] == READERS):
             if (role := self.guests.get(key) if key else READERS) is None:
-                self._refuse(question, BAD_KEY, f"a client at {address.decode()}", "its key is not of this run")
+                self._refuse(request, BAD_KEY, f"a client at {address.decode()}", "its key is not of this run")
                 return
             key += role
-        if self.keys is not None and not self._may_connect(question, key, address.decode(), has_waited):
+        if self.keys is not None and not self._may_connect(request, key, address.decode(), has_waited):
             return
+
         metadata = bytes([len(KEY)]) + KEY + len(key.hex()).to_bytes(4) + key.hex().encode()
         self.last_number = number = next(self._numbers)
         self._zap.send_multipart([*envelope, ACCEPTED_KEY, b"", b"%d" % number, metadata], NOBLOCK)
 
-    def _may_connect(self, question: list[bytes], key: bytes, where: str, has_waited: bool) -> bool:
+    def _may_connect(self, request: list[bytes], key: bytes, address: str, has_waited: bool) -> bool:
         """Return whether a client with this key may connect now.
 
         If not, it has been refused or its reply is delayed.
@@ -280,32 +286,35 @@ class ConnectionGate:
         may_refuse = self.knows_all_keys
         is_accepted = self._is_accepted(key)
         caller = self.caller_of(key)
+
         if not is_accepted and not may_refuse:
-            self._undecided.append(question)
+            self._undecided.append(request)
             return False
+
         if not has_waited and (not is_accepted or (caller is not None and caller.kind == PASSWORD)):
             now_s = time.monotonic()
-            wait_s = self._guesses.wait_s(where, key, is_accepted, now_s)
+            wait_s = self._guesses.wait_s(address, key, is_accepted, now_s)
             if wait_s is None:
                 self._refuse(
-                    question, NO_ROOM, f"a client at {where}", "too many wrong passwords came from that address"
+                    request, NO_ROOM, f"a client at {address}", "too many wrong passwords came from that address"
                 )
                 return False
             if wait_s:
-                heappush(self._late, (now_s + wait_s, next(self._numbers), question))
+                heappush(self._late, (now_s + wait_s, next(self._numbers), request))
                 return False
+
         if not is_accepted:
-            self.refused.append(host_of(where))
-            self._refuse(question, BAD_KEY, f"a client at {where}", "no user has its key, or the password was wrong")
+            self.refused.append(host_of(address))
+            self._refuse(request, BAD_KEY, f"a client at {address}", "no user has its key, or the password was wrong")
             return False
         if caller is not None and (reason := self._refusal_reason(caller)):
-            self._refuse(question, NO_ROOM, f"a connection of {caller.name} from {where}", reason)
+            self._refuse(request, NO_ROOM, f"a connection of {caller.name} from {address}", reason)
             return False
         return True
 
-    def _refuse(self, question: list[bytes], status: int, who: str, reason: str) -> None:
-        self._zap.send_multipart([*question[:4], b"%d" % status, b"refused", b"", b""], NOBLOCK)
-        self.log(f"refused {who}", reason)
+    def _refuse(self, request: list[bytes], status: int, client: str, reason: str) -> None:
+        self._zap.send_multipart([*request[:4], b"%d" % status, b"refused", b"", b""], NOBLOCK)
+        self.log(f"refused {client}", reason)
 
     def _is_accepted(self, key: bytes) -> bool:
         keys = self.keys or {}
@@ -326,16 +335,16 @@ class ConnectionGate:
         load.admit(now_s)
         return ""
 
-    def _look_at_ungreeted(self, before: int) -> None:
+    def _look_at_ungreeted(self, number_limit: int) -> None:
         """Close connections that take too long to send a hello, or that send too much before it.
 
-        Only connections with a number below `before` are checked. A newer connection may already have closed unnoticed,
-        and its file descriptor may then belong to any other socket of this process.
+        Only connections with a number below `number_limit` are checked. A newer connection may already have closed
+        unnoticed, and its file descriptor may then belong to any other socket of this process.
         """
         # Do not blame a client whose hello is still waiting for the broker's loop to read it.
         now_s = min(time.monotonic(), self.read_s)
         for fd, arrival in list(self._ungreeted.items()):
-            if arrival.number > before:
+            if arrival.number > number_limit:
                 return
             if arrival.greeted:
                 del self._ungreeted[fd]
@@ -350,8 +359,8 @@ class ConnectionGate:
             elif len(self._ungreeted) > UNGREETED_MAX:
                 self._close_ungreeted(fd, f"more than {UNGREETED_MAX} connections had not said hello")
 
-    def _look_at_backlog(self, before: int) -> None:
-        if (largest := self._backlog.look(self.backlog_bytes, before)) is not None:
+    def _look_at_backlog(self, number_limit: int) -> None:
+        if (largest := self._backlog.look(self.backlog_bytes, number_limit)) is not None:
             self.close_connection(largest.socket, "it sent requests much faster than they can be handled")
 
     def _close_ungreeted(self, fd: int, reason: str) -> None:

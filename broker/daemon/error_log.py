@@ -32,6 +32,7 @@ class ErrorLog:
                 self._log(unexpected, self._more.pop(unexpected.id, 0))
             else:
                 self._more[unexpected.id] = self._more.get(unexpected.id, 0) + 1
+
         state = node.context.state
         failed = node.context.applier.failed
         if failed is not None and failed.index != self._failed:
@@ -41,6 +42,7 @@ class ErrorLog:
                 "the version that the other nodes run. If that does not help, replace the node with a new one",
                 failed.index, failed.title,
             )  # fmt: skip
+
         for index, title in state.skipped.items():
             if index not in self._skipped:
                 self._skipped.add(index)
@@ -50,6 +52,6 @@ class ErrorLog:
                     index, title,
                 )  # fmt: skip
 
-    def _log(self, unexpected: Unexpected, more: int) -> None:
-        again = f"; {more} times more since it was last logged" if more else ""
-        logger.error("error id %s: %s failed%s", unexpected.id, unexpected.doing, again, exc_info=unexpected.fault)
+    def _log(self, unexpected: Unexpected, repeat_count: int) -> None:
+        suffix = f"; {repeat_count} times more since it was last logged" if repeat_count else ""
+        logger.error("error id %s: %s failed%s", unexpected.id, unexpected.doing, suffix, exc_info=unexpected.fault)

@@ -61,7 +61,7 @@ class Connection:
     is_served: bool = True  # If false, everything that the client sends is dropped.
     # Requests received while the connection is paused or rate-limited.
     held: list[Frames] = field(default_factory=list)
-    # Requests that wait only because the node has had no time for them. They are handled before the requests in `held`.
+    # Requests that wait only because the node has had no time for them. They are handled before `held_requests`.
     line: deque[Frames] = field(default_factory=deque)
     counted: int = 0  # How many of the connection's requests have been counted against its user's rate limit.
     # The kernel's counts of acknowledged and queued bytes for the socket. They stop changing if the client stops
@@ -73,9 +73,9 @@ class Connection:
 class FlowControl:
     """Pauses clients that do not read their replies, rate-limits clients that send too much, and resumes both.
 
-    `paused` holds the names of the paused connections, and is shared with the node. `held` holds the paused and the
-    rate-limited connections. `lines` holds the connections with waiting requests, in the order in which they will be
-    served.
+    `paused` holds the names of the paused connections, and is shared with the node. `held_connections` holds the paused
+    and the rate-limited connections. `lines` holds the connections with waiting requests, in the order in which they
+    will be served.
     """
 
     def __init__(self, gate: ConnectionGate, counters: Counters) -> None:
@@ -110,15 +110,15 @@ class FlowControl:
         self.held[connection.name] = connection
 
     def _has_caught_up(self, connection: Connection) -> bool:
-        mark = acked, queued = connection.arrival.socket.sending()
+        send_counters = acked, queued = connection.arrival.socket.sending()
         # Everything was delivered. Correct `sent_bytes`, which assumes the largest possible frame headers.
         if not queued:
             connection.sent_bytes = connection.arrived_bytes = acked or connection.sent_bytes
         elif acked is not None:  # For IPC connections, the kernel does not report how much was delivered.
             connection.arrived_bytes = acked
         connection.allowed_bytes = connection.arrived_bytes + self.unread_bytes + connection.announced_bytes
-        if mark != connection.mark:
-            connection.mark, connection.mark_s = mark, time.monotonic()
+        if send_counters != connection.mark:
+            connection.mark, connection.mark_s = send_counters, time.monotonic()
         return connection.sent_bytes <= connection.allowed_bytes
 
     def slow_down(self, connections: Iterable[Connection]) -> None:
@@ -128,16 +128,17 @@ class FlowControl:
         """
         now_s = time.monotonic()
         rate = self.request_rate
-        of_users = [(connection, connection.load) for connection in connections if connection.load is not None]
-        for connection, load in of_users:
+        user_connections = [(connection, connection.load) for connection in connections if connection.load is not None]
+        for connection, load in user_connections:
             count = connection.arrival.read_count - connection.counted
             if count and not connection.is_slowed:
                 connection.counted += count
                 load.requests.count(rate, now_s, count)
-        too_fast = {load for _, load in of_users if not load.requests.allowance(rate, now_s)}
-        if too_fast:
-            for connection, load in of_users:
-                if load in too_fast and not connection.is_slowed:
+
+        overloaded = {load for _, load in user_connections if not load.requests.allowance(rate, now_s)}
+        if overloaded:
+            for connection, load in user_connections:
+                if load in overloaded and not connection.is_slowed:
                     connection.is_slowed = True
                     self._hold_back(connection)
                     self._gate.log(
@@ -153,19 +154,20 @@ class FlowControl:
         if connection.name not in self.held:
             connection.line.append(frames)
             return
+
         connection.held.append(frames)
         if connection.arrival.held_bytes > HELD_MAX_BYTES:
             is_paused = connection.name in self.paused
-            why = "does not read the replies" if is_paused else "does not wait for the replies"
-            self._close(connection, f"it sends requests and {why}")
+            complaint = "does not read the replies" if is_paused else "does not wait for the replies"
+            self._close(connection, f"it sends requests and {complaint}")
 
     def put_back(self, connection: Connection, postponed: Iterable[Frames]) -> None:
         """Put requests that the node had no time for back at the front of the connection's waiting requests."""
         if not connection.is_served:
             return
-        before = [*postponed]
-        connection.line.extendleft(reversed(before))
-        connection.arrival.held_bytes += sum(map(_size_of, before))
+        requests = [*postponed]
+        connection.line.extendleft(reversed(requests))
+        connection.arrival.held_bytes += sum(map(_size_of, requests))
         connection.is_held = True
         self.lines.setdefault(connection.name, connection)
 
@@ -175,28 +177,30 @@ class FlowControl:
         Each connection contributes an equal number of requests. Connections that were not reached come first in the
         next call.
         """
-        taken: list[Message] = []
-        each = max(1, messages_max // max(1, len(self.lines)))
+        requests: list[Message] = []
+        per_connection = max(1, messages_max // max(1, len(self.lines)))
         for connection in [*self.lines.values()]:
-            if len(taken) >= messages_max or bytes_max <= 0:
+            if len(requests) >= messages_max or bytes_max <= 0:
                 break
             del self.lines[connection.name]
             if connection.name in self.paused:
                 connection.held[:0] = connection.line
                 connection.line.clear()
                 continue
-            for _ in range(min(each, len(connection.line))):
+
+            for _ in range(min(per_connection, len(connection.line))):
                 frames = connection.line.popleft()
-                taken.append((connection.name, frames))
+                requests.append((connection.name, frames))
                 bytes_max -= sum(map(len, frames))
                 connection.arrival.held_bytes -= _size_of(frames)
                 if bytes_max <= 0:
                     break
+
             if connection.line:
                 self.lines[connection.name] = connection
             else:
                 connection.is_held = connection.name in self.held
-        return taken
+        return requests
 
     def release(self) -> None:
         """Resume paused and rate-limited connections where possible, and pass on their held-back requests."""
@@ -204,6 +208,7 @@ class FlowControl:
         if now_s < self._look_s:
             return
         self._look_s = now_s + LOOK_MS / 1000
+
         for connection in list(self.held.values()):
             if not connection.is_served:
                 continue  # The connection is being closed, and `forget` will remove it.
@@ -213,6 +218,7 @@ class FlowControl:
                         self._close(connection, "it did not read its replies")
                     continue
                 self.paused.discard(connection.name)
+
             if connection.is_slowed and connection.load is not None:
                 self._release_slowly(connection, connection.load, now_s)
             else:
@@ -220,13 +226,13 @@ class FlowControl:
 
     def _release_slowly(self, connection: Connection, load: UserLoad, now_s: float) -> None:
         allowance = load.requests.allowance(self.request_rate, now_s)
-        taken = connection.held[: min(SLOWED_COUNT, allowance)]
-        if taken:
-            load.requests.count(self.request_rate, now_s, len(taken))
-            del connection.held[: len(taken)]
-            connection.line += taken
+        requests = connection.held[: min(SLOWED_COUNT, allowance)]
+        if requests:
+            load.requests.count(self.request_rate, now_s, len(requests))
+            del connection.held[: len(requests)]
+            connection.line += requests
             self.lines.setdefault(connection.name, connection)
-            # Move this connection to the end of `held`, so that the user's other connections come first next time.
+            # Move this connection to the end, so that the user's other connections come first next time.
             self.held[connection.name] = self.held.pop(connection.name)
         elif not connection.held and allowance > self.request_rate * AVERAGED_S / 2:
             connection.counted = connection.arrival.read_count

@@ -17,13 +17,14 @@ class FullLog:
         self._due_ms = 0
 
     def look(self, context: TurnContext, store: Store, now_ms: int) -> None:
-        """Log the disk-full warning, at most once per AGAIN_MS.
+        """Log the disk-full warning, at most once per REPEAT_INTERVAL_MS.
 
         Call this when a publish was just refused, or the other nodes are continuing without a node whose disk is full.
         """
         if now_ms < self._due_ms:
             return
         self._due_ms = now_ms + AGAIN_MS
+
         passed_over = context.cluster_room.passed_over
         if passed_over:
             logger.warning(

@@ -52,18 +52,18 @@ class GcSchedule:
         gc.set_threshold(*self._before)
         gc.unfreeze()
 
-    def look(self, now_ms: int, received: bool) -> None:
+    def look(self, now_ms: int, has_requests: bool) -> None:
         """Run a full garbage collection or release memory if either is due.
 
-        The main loop calls this after every iteration, so at least once a second. `received` says whether the iteration
-        had any client requests.
+        The main loop calls this after every iteration, so at least once a second. `has_requests` says whether the
+        iteration had any client requests.
         """
-        if received:
+        if has_requests:
             self._received_ms = now_ms
-        quiet = now_ms - self._received_ms >= QUIET_MS
-        if now_ms - self._full_ms >= (DUE_MS if quiet else FORCED_MS):
+        is_idle = now_ms - self._received_ms >= QUIET_MS
+        if now_ms - self._full_ms >= (DUE_MS if is_idle else FORCED_MS):
             self.clear(now_ms)
-        if quiet and self._returned_ms < self._received_ms and now_ms - self._returned_ms >= TRIM_MS:
+        if is_idle and self._returned_ms < self._received_ms and now_ms - self._returned_ms >= TRIM_MS:
             self._return_memory()
             self._returned_ms = now_ms
 

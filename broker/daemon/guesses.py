@@ -67,12 +67,14 @@ class Guesses:
                 return 0.0
             self._evict_sources(now_s)
             source = self._sources[name] = _Source()
+
         if key in source.tried:
             source.tried[key] = source.tried.pop(key)
             return 0.0
         wait_s = max(0.0, source.full_s - now_s - (BURST_MAX - 1) * PAUSE_S)
         if wait_s > WAIT_MAX_S:
             return None
+
         if not is_known:
             source.full_s = max(source.full_s, now_s) + PAUSE_S
             source.tried[key] = None

@@ -71,8 +71,8 @@ def serve(config: Config, source: str | None = None, is_private: bool = False, g
     stop, since the contents of the disk are unknown after a failed write.
     """
     raise_file_limit()
-    with contextlib.ExitStack() as closing:
-        daemon = Daemon(config, source, closing, is_private)
+    with contextlib.ExitStack() as exit_stack:
+        daemon = Daemon(config, source, exit_stack, is_private)
         if guests is not None:
             daemon.client_socket.let_in(guests)
         try:
@@ -88,7 +88,7 @@ class Daemon:
     """A running node, together with its storage, sockets and signal handlers."""
 
     def __init__(
-        self, config: Config, source: str | None, closing: contextlib.ExitStack, is_private: bool = False
+        self, config: Config, source: str | None, exit_stack: contextlib.ExitStack, is_private: bool = False
     ) -> None:
         self.settings = settings = Settings(config, source)
         self.clock = Clock()
@@ -98,13 +98,15 @@ class Daemon:
         self.store = Store(
             Path(config.node.data), storage.map_size_bytes, storage.durability, settings.turn_bytes_max, counters
         )
-        closing.callback(self.store.close)
+        exit_stack.callback(self.store.close)
+
         start = read_data(config, self.store)
         client_keys = keys_for_clients(config, source, start.state_machine.state)
         self.client_socket = ClientSocket(
             config.node.listen, settings.frame_max, config.limits, counters, client_keys, config.security.curve
         )
-        closing.callback(self.client_socket.close)
+        exit_stack.callback(self.client_socket.close)
+
         self._value_files = ValueFiles.of(self.store.folder, is_private)
         self._is_private = is_private
         self.node = make_node(
@@ -115,22 +117,25 @@ class Daemon:
                 "directory": str(self._value_files.directory),
                 "durable": storage.durability != "interval",
             }
-        self.signals = closing.enter_context(Signals())
+
+        self.signals = exit_stack.enter_context(Signals())
         self.client_socket.watch(self.signals.fileno())
         self.peer_io: PeerIo | None = None
         if config.cluster.peers:
             self.peer_io = join(
-                settings, self.node, self.store, start.saved, self.client_socket, closing, self.clock.now_ms()
+                settings, self.node, self.store, start.saved, self.client_socket, exit_stack, self.clock.now_ms()
             )
             self._add_flusher()
+
         now_ms = self._flush_ms = self._look_ms = self.clock.now_ms()
-        self.gc_schedule = closing.enter_context(GcSchedule(now_ms))
+        self.gc_schedule = exit_stack.enter_context(GcSchedule(now_ms))
         addresses = {} if self.peer_io is None else self.peer_io.transport.addresses
         self._cluster_log = ClusterLog(self.node.raft, addresses, self.node.around.refusals, now_ms)
         self._clock_log = ClockLog(self.node.context, now_ms)
         self._error_log = ErrorLog()
         self._full_log = FullLog()
         self._audit_hash = AuditHash()
+
         self._files = LateFiles(self.store.folder)
         self._client_access: ClientAccess | None = None
         if client_keys is None:
@@ -152,17 +157,20 @@ class Daemon:
         store = self.store
         client_socket = self.client_socket
         clock = self.clock
+
         node.declared = self.settings.declared
         self._write_and_send(node.begin(clock.now_ms()))
         if node.first_user is not None:
             self._write_and_send(node.turn(clock.now_ms(), ()))
         self._sweep_value_files()
         self._log_started()
+
         lost: list[bytes] = []
         while not self.signals.stopping:
             limits = self.settings.config.limits
             received_max = 0 if node.pauses_requests else limits.heard_max
             received = client_socket.receive(_no_wait if lost else self._wait_ms, received_max, limits.heard_bytes)
+
             now_ms = clock.now_ms()
             if now_ms >= clock.check_ms:
                 clock.check(now_ms)
@@ -171,6 +179,7 @@ class Daemon:
                     logger.info("this machine was suspended for %s", duration_text(clock.slept_ms))
                     node.housekeeping.extend_leases(clock.slept_ms)
                 self._clock_log.look(now_ms, node.context)
+
             if self.peer_io is None:
                 turn = node.turn(now_ms, received, lost)
             else:
@@ -180,6 +189,7 @@ class Daemon:
             lost = self._write_and_send(turn)
             self._between_turns(now_ms)
             self.gc_schedule.look(now_ms, bool(received))
+
         if not self._is_private:
             tell_systemd("STOPPING=1")
         turn = node.close(clock.now_ms())
@@ -207,16 +217,19 @@ class Daemon:
         peer_io = self.peer_io
         if peer_io is not None:
             peer_io.publish(turn)
+
         lost = []
         replies = turn.replies
         if replies and turn.may_reply_first:
             self._admit_clients(turn)
             lost = self.client_socket.send(replies)
             replies = []
+
         if self.store.commit(turn.writes, turn.may_flush_later):
             replies = replies + node.writes_durable()
         else:
             node.overlap.note_flushing()
+
         if turn.greeted or self._client_access is not None or node.context.state.access.realm:
             self._admit_clients(turn)
         lost += self.client_socket.send(replies)
@@ -224,6 +237,7 @@ class Daemon:
             self.client_socket.cut(turn.revoked)
         if turn.postponed:
             self.client_socket.put_back(turn.postponed)
+
         if turn.crash:
             os.kill(os.getpid(), signal.SIGKILL)
         if turn.deposed:
@@ -281,6 +295,7 @@ class Daemon:
             self._flush_ms = self.clock.now_ms() + self.settings.config.storage.interval_ms
         if self.node.context.full or self.node.context.cluster_room.passed_over:
             self._full_log.look(self.node.context, self.store, now_ms)
+
         if now_ms >= self._look_ms:
             self._look_ms = now_ms + LOOK_MS
             self.store.check_in_place()
@@ -289,11 +304,13 @@ class Daemon:
             self._files.look()
             if self._client_access is not None:
                 self.client_socket.slow_down()
+
         if self._value_files is not None:
             self._value_files.delete_freed(self.node.context.state.values)
         if self.node.errors.unlogged:
             self._error_log.look(self.node, now_ms)
         self.store.grow()
+
         if self.client_socket.gate.ended:
             self.node.forget_connections(self.client_socket.take_ended(), self.clock.now_ms())
         if self.client_socket.signalled:
@@ -310,6 +327,7 @@ class Daemon:
         is_announced = self._files.write("endpoint", endpoints)
         if self._is_private and not is_announced:  # The program that has started this broker waits for the file.
             raise StartError(f"the disk of {self.store.folder} is full", make_room(self.store.folder))
+
         logger.info(
             "started node=%d data=%s listen=%s applied=%d recovery_ms=%d durability=%s",
             config.node.id, self.store.folder.absolute(), ",".join(self.client_socket.endpoints),
@@ -317,6 +335,7 @@ class Daemon:
         )  # fmt: skip
         if not self._is_private:  # A private broker is not the service of the program that has started it.
             tell_systemd("READY=1")
+
         if warning := explain_ignored_peers(node.raft, node.context.state, node.around.addresses):
             logger.warning("%s", warning)
         if (system := file_system_of(self.store.folder)).is_shared:

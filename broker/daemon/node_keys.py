@@ -19,17 +19,17 @@ log = logging.getLogger("penstock.daemon")
 BACKUP_ADDRESS: Final = "address.backup"  # The file of a backup that has the public keys which clients expect.
 
 
-def keys_of_member(config: Config, source: str | None, known: str) -> KeyPair:
+def keys_of_member(config: Config, source: str | None, expected_key: str) -> KeyPair:
     """Read this cluster node's key pair from its file, and check that it matches the public key in the replicated log.
 
-    `known` is that public key, or is empty if the log has none. Raises InvalidArgument or StartError.
+    `expected_key` is that public key, or is empty if the log has none. Raises InvalidArgument or StartError.
     """
-    me = config.node.id
+    node_id = config.node.id
     keys = read_keys(key_path(config, source))
-    if known and keys.public != known:
+    if expected_key and keys.public != expected_key:
         raise StartError(
-            f"the public key of {config.security.key_file} is {keys.public}, but for node {me} the cluster has the key "
-            f"{known}",
+            f"the public key of {config.security.key_file} is {keys.public}, but for node {node_id} the cluster "
+            f"has the key {expected_key}",
             "set security.key_file to the matching secret key, or join the cluster as a new node",
         )
     return keys
@@ -44,17 +44,19 @@ def keys_for_clients(config: Config, source: str | None, state: State) -> KeyPai
     """
     if not config.has_users and not state.access.realm:
         return None
+
     path = key_path(config, source)
-    earlier = Path(config.node.data, BACKUP_ADDRESS)
+    backup_address = Path(config.node.data, BACKUP_ADDRESS)
     is_new = not path.exists()
     # The key of a cluster node is checked when it opens its sockets to the other nodes.
     keys = (make_keys if is_new and not config.cluster.peers else read_keys)(path)
-    if not is_key_of(earlier, keys) if earlier.exists() else is_new and state.access.realm:
+
+    if not is_key_of(backup_address, keys) if backup_address.exists() else is_new and state.access.realm:
         log.warning(
             "this data belongs to another node key, so no existing login or token works: stop the broker and put the "
             "saved key at %s, or let everybody log in with the new `penstock address`, and issue new tokens", path,
         )  # fmt: skip
-    earlier.unlink(missing_ok=True)
+    backup_address.unlink(missing_ok=True)
     return keys
 
 

@@ -74,12 +74,14 @@ class PeerIo:
         self.transport = transport
         self.disks = transport.identities
         self._store = store
+
         self.founders = {*founders}
         if self.founders:
             self.disks.founders = zlib.crc32(repr(sorted({*founders, node.raft.node})).encode())
         # Wait for the other nodes even if this node has never voted, because its disk may be a stale copy made before
         # its first vote.
         self.awaited = {*founders} or {*node.raft.members.everyone} - {node.raft.node}
+
         # How many more times this starting node greets the other nodes before it stops waiting for their replies.
         self._asks_left = node.raft.timing.election_ms // heartbeat_ms
         self._reports_ms = now_ms + REPORTS_MS
@@ -92,6 +94,7 @@ class PeerIo:
             int, Address
         ] = {}  # The cluster's members according to the other nodes, as of log index `_reported_index`.
         self._reported_index = 0
+
         node.around.disks = self.disks.known
         node.around.refusals = transport.refusals.reasons
         self.snapshots = SnapshotService(node.raft, store)
@@ -104,6 +107,7 @@ class PeerIo:
         self._own_listen = node.around.addresses[node.raft.node].listen
         self._heard_ms = 0
         self._grace_ms = 0
+
         client_socket.share(transport.register)
         # Apply the membership from the log before receiving anything, because the configuration may still list a
         # removed node.
@@ -115,6 +119,7 @@ class PeerIo:
             # This process was stalled (by a long fsync or SIGSTOP), so messages may still be in transit in the kernel.
             self._grace_ms = now_ms + self._heartbeat_ms
         self._heard_ms = now_ms
+
         peer_messages: list[RaftMessage] = []
         for message in self.transport.receive(now_ms):
             if isinstance(message, MemberList):
@@ -130,15 +135,18 @@ class PeerIo:
                     self._copies.append(message)
             else:
                 peer_messages.append(message)
+
         for node, way in self.transport.moving:
             self._note_movement(node, way, now_ms)
         self.transport.cuts_frames = self.node.context.state.protocol >= FRAMES_PROTOCOL
         self.node.around.connected = self.transport.connected()
         self._look_at_disks(now_ms)
+
         lost = self.transport.lost()
         self._new_bytes += self.transport.received_bytes
         if now_ms >= self._room_ms or self._new_bytes > min(LARGE_BYTES, self.disks.own.room_bytes):
             self._check_disk_space(now_ms)
+
         if self.awaited:
             if self.founders:
                 self.node.raft.postpone_election(now_ms)
@@ -147,14 +155,14 @@ class PeerIo:
             return [], [], False
         return peer_messages, lost, self.transport.drained and now_ms >= self._grace_ms
 
-    def _note_movement(self, node: int, way: Way, now_ms: int) -> None:
+    def _note_movement(self, node: int, direction: Way, now_ms: int) -> None:
         """Tell the timers that large messages are under way, so that they neither give up nor send them again."""
-        if way is Way.TO_PEER:
+        if direction is Way.TO_PEER:
             self.node.raft.note_leaving(node, now_ms)
             self.snapshots.note_leaving(node, now_ms)
             return
-        self.node.raft.note_arriving(node, way is Way.FROM_PEER, now_ms)
-        if way is Way.FROM_PEER:
+        self.node.raft.note_arriving(node, direction is Way.FROM_PEER, now_ms)
+        if direction is Way.FROM_PEER:
             self.repair.note_arriving(node, now_ms)
 
     def _check_disk_space(self, now_ms: int) -> None:
@@ -165,8 +173,9 @@ class PeerIo:
         self.disks.own = self.disks.own._replace(room_bytes=room_bytes)
         connected = self.node.around.connected
         self.node.note_rooms(
-            room_bytes, {node: it.room_bytes for node, it in self.disks.reports.items() if node in connected}
+            room_bytes, {node: report.room_bytes for node, report in self.disks.reports.items() if node in connected}
         )
+
         raft = self.node.raft
         received_bytes = self.transport.received_bytes
         if raft.has_room:
@@ -196,11 +205,12 @@ class PeerIo:
         if now_ms >= self._reports_ms:
             self._reports_ms = now_ms + REPORTS_MS
             self._store.keep_reports(disks.reports)
-        asked = self.awaited | disks.objecting
-        again = asked and now_ms >= self._greet_ms
-        if again:
+
+        to_greet = self.awaited | disks.objecting
+        is_greeting_due = to_greet and now_ms >= self._greet_ms
+        if is_greeting_due:
             self._greet_ms = now_ms + self._heartbeat_ms
-        if greetings := disks.take_messages(asked if again else ()):
+        if greetings := disks.take_messages(to_greet if is_greeting_due else ()):
             self.transport.send(greetings)
             self._send_members([node for node, _ in greetings])
 
@@ -248,17 +258,21 @@ class PeerIo:
             self.disks.own = self.disks.own._replace(written=written)
         self.transport.send(turn.peer_messages)
         self._follow_members()
+
         if not (self._pieces or self._copies or turn.snapshot_targets or self.snapshots.is_busy or self.repair.is_busy):
             return None
-        pieces = self._pieces
+
+        snapshot_messages = self._pieces
         self._pieces = []
-        self.snapshots.handle(pieces, now_ms)
+        self.snapshots.handle(snapshot_messages, now_ms)
         self.snapshots.start(turn.snapshot_targets, now_ms)
         state_machine = self.snapshots.install(now_ms)
         self.node.floor_max = self.snapshots.floor_max(now_ms)
-        copies = self._copies
+
+        repair_messages = self._copies
         self._copies = []
-        self.repair.handle(copies)
+        self.repair.handle(repair_messages)
+
         messages: list[tuple[int, PeerMessage]] = [
             *self.snapshots.next_messages(now_ms),
             *self.repair.next_messages(now_ms),
@@ -293,6 +307,7 @@ class PeerIo:
         if self._seen == (change, is_final, self._reported_index):
             return
         self._seen = change, is_final, self._reported_index
+
         addresses = state.addresses | raft.addresses
         members = raft.members.everyone
         # Node ids are never reused, but a state written by version 0.2 may list nodes that had not joined yet.
@@ -302,19 +317,21 @@ class PeerIo:
             for node in removed - self.disks.removed:
                 transport.cut_off(node)
             self.disks.forget(removed)
-        present = {node: addresses.get(node, NO_ADDRESS) for node in members}
+
+        current_members = {node: addresses.get(node, NO_ADDRESS) for node in members}
         # Other nodes have reported a newer member list than this node's log has. Use it, because it may include the
         # primary.
         if self._reported_index > change[0]:
-            present = self._reported_members
-        for node in stand_ins(transport.addresses, present, present):
+            current_members = self._reported_members
+        for node in stand_ins(transport.addresses, current_members, current_members):
             transport.remove_peer(node)
-        for node, (_, listen, publish, key) in present.items():
+        for node, (_, listen, publish, key) in current_members.items():
             address = PeerAddress(listen, publish, key or self._listed_keys.get(node, ""))
             # Do not connect to our own address. This node may have taken over the address of a lost node, which counts
             # as a member until this node has read the end of the log.
             if listen and transport.addresses.get(node) != address and listen != self._own_listen:
                 self._connect(node, address)
+
         self.disks.members = members
         self.disks.set_from_log(raft.disks or state.disks)
 
@@ -343,7 +360,7 @@ def refused(node: int, disk: int, conflict: IdentityConflict) -> StartError:
 
 
 def stand_ins(
-    known: Mapping[int, PeerAddress], members: Collection[int], addresses: Mapping[int, Address]
+    configured: Mapping[int, PeerAddress], members: Collection[int], addresses: Mapping[int, Address]
 ) -> list[int]:
     """Return the configured nodes that are not members, and whose address belongs to a member.
 
@@ -351,5 +368,5 @@ def stand_ins(
     ROUTER socket accepts only one connection from each other node, so two connections to one address would keep
     interrupting each other.
     """
-    taken = {address.listen for node, address in addresses.items() if node in members}
-    return [node for node, address in known.items() if node not in members and address.listen in taken]
+    member_endpoints = {address.listen for node, address in addresses.items() if node in members}
+    return [node for node, address in configured.items() if node not in members and address.listen in member_endpoints]

@@ -67,17 +67,19 @@ class Settings:
         if self.source is None:
             logger.warning("reload: there is no configuration file to read")
             return False
+
         try:
-            fresh = load(self.source)
+            new_config = load(self.source)
         except InvalidArgument as error:
             logger.error("reload: refused, nothing was changed: %s", error)
             return False
+
         # Compare file with file, because command-line overrides are not changes. A restart is needed for every
         # difference from the file that the broker started with, even if an earlier reload has already logged it.
-        applied, _ = reloadable(self._from_file, fresh)
-        _, restart = reloadable(self._first_file, fresh)
-        self._from_file = fresh
-        self.config = replace(self.config, limits=fresh.limits, queues=fresh.queues, topics=fresh.topics)
-        logging.getLogger("penstock").setLevel(fresh.node.log_level.upper())
+        applied, _ = reloadable(self._from_file, new_config)
+        _, restart = reloadable(self._first_file, new_config)
+        self._from_file = new_config
+        self.config = replace(self.config, limits=new_config.limits, queues=new_config.queues, topics=new_config.topics)
+        logging.getLogger("penstock").setLevel(new_config.node.log_level.upper())
         logger.info("reload: applied=%s needs_restart=%s", ",".join(applied) or "-", ",".join(restart) or "-")
         return True

@@ -59,14 +59,14 @@ def make_node(
     files: ValueFiles | None = None,
 ) -> Node:  # fmt: skip
     config = settings.config
-    about = {
+    node_info = {
         "node": config.node.id, "cluster": config.cluster.name,
         "primary": advertised(config, client_socket.endpoints[0]), "version": VERSION, "pid": os.getpid(),
         "data": str(store.folder.absolute()), "durability": config.storage.durability, "started_ms": now_ms,
         "recovery_ms": 0,
     }  # fmt: skip
-    around = Surroundings(
-        about,
+    surroundings = Surroundings(
+        node_info,
         {peer.id: peer.address for peer in config.cluster.peers},
         network_id(),
         paused=client_socket.flow.paused,
@@ -78,9 +78,12 @@ def make_node(
         destinations=tuple(destination.name for destination in config.notify.destinations),
         read_file=None if files is None else files.read,
     )
+
     timing = Timing(config.cluster.election_ms, config.cluster.heartbeat_ms)
     raft = start.raft(config.node.id, timing, SystemRandom(), now_ms)
-    return Node(start.state_machine, raft, store, SystemRandom(), settings.limits, around, now_ms, counters=counters)
+    return Node(
+        start.state_machine, raft, store, SystemRandom(), settings.limits, surroundings, now_ms, counters=counters
+    )
 
 
 def join(
@@ -89,38 +92,51 @@ def join(
     store: Store,
     saved: SavedState,
     client_socket: ClientSocket,
-    closing: contextlib.ExitStack,
+    exit_stack: contextlib.ExitStack,
     now_ms: int,
 ) -> PeerIo:
     """Open the sockets to the other nodes. Raises StartError."""
     config = settings.config
     state = node.context.state
     cluster = config.cluster
-    me = config.node.id
+    node_id = config.node.id
     check_address(config, state.addresses | node.raft.addresses)
+
     # The log comes before the checkpoint, because `force-new` may have appended an entry with a new key.
-    known = next((it[me].key for it in (node.raft.addresses, state.addresses) if me in it and it[me].key), "")
-    keys = keys_of_member(config, settings.source, known) if config.security.curve else None
+    expected_key = next(
+        (
+            addresses_by_node[node_id].key
+            for addresses_by_node in (node.raft.addresses, state.addresses)
+            if node_id in addresses_by_node and addresses_by_node[node_id].key
+        ),
+        "",
+    )
+    keys = keys_of_member(config, settings.source, expected_key) if config.security.curve else None
     addresses = {peer.id: PeerAddress(peer.listen, peer.publish, peer.public_key) for peer in cluster.peers}
+
     # The number that identifies this run of the node is random, because a stored counter would repeat if the data
     # directory were restored from a copy.
-    process = 1 + secrets.randbelow(2**63 - 1)
-    report = DiskReport(saved.disk, process, store.opened, store.write_number, store.room_bytes())
-    disks = NodeIdentities(me, report, saved.disks, saved.reports)
+    run_id = 1 + secrets.randbelow(2**63 - 1)
+    report = DiskReport(saved.disk, run_id, store.opened, store.write_number, store.room_bytes())
+    disks = NodeIdentities(node_id, report, saved.disks, saved.reports)
+
     store.encoded = entry_cache = EntryCache()
     context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
-    closing.callback(context.term)
+    exit_stack.callback(context.term)
     transport = PeerTransport(
-        context, cluster.name, me, cluster.listen, cluster.publish, addresses, disks, cluster.election_ms,
+        context, cluster.name, node_id, cluster.listen, cluster.publish, addresses, disks, cluster.election_ms,
         settings.frame_max, entry_cache, keys,
     )  # fmt: skip
-    closing.callback(transport.close)
+    exit_stack.callback(transport.close)
     transport.refusals.hosts_add_themselves = cluster.is_generated
+
     # If an initial member has an empty disk, either the cluster is new or the disk was lost. Only the other nodes can
     # tell.
     is_empty = saved.hard == HardState(0, 0) and not node.raft.log.last
     is_new = is_empty and not cluster.join and not disks.is_admitted
-    founders = [node for node in addresses if node != me] if is_new else []
+    founders = [node for node in addresses if node != node_id] if is_new else []
     if founders:
-        logger.info("the new cluster will start once node %d has connected to %s", me, ", ".join(map(str, founders)))
+        logger.info(
+            "the new cluster will start once node %d has connected to %s", node_id, ", ".join(map(str, founders))
+        )
     return PeerIo(node, store, transport, client_socket, cluster.heartbeat_ms, founders, now_ms)

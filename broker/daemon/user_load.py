@@ -33,8 +33,8 @@ class Pace:
 class UserLoad:
     """The connection count and rate limiters of one user.
 
-    The gate's thread calls `admit` and `connections`. The broker's loop counts the connections that have sent a message
-    (`met`), and how many of those have closed (`left`). So each counter is written by only one thread.
+    The gate's thread calls `admit` and `count_connections`. The broker's loop counts the connections that have sent a
+    message (`identified`), and how many of those have `closed`. So each counter is written by only one thread.
     """
 
     __slots__ = ("_admitted_s", "_seen", "arrivals", "left", "met", "requests")
@@ -45,7 +45,7 @@ class UserLoad:
         self.met = 0
         self.left = 0
         self._admitted_s: deque[float] = deque()  # The admission times of connections that have not sent a message yet.
-        self._seen = 0  # How many connections had sent a message (`met`) at the last call of `connections`.
+        self._seen = 0  # The value of `identified` at the last call of `count_connections`.
 
     def admit(self, now_s: float) -> None:
         self._admitted_s.append(now_s)
@@ -55,11 +55,11 @@ class UserLoad:
 
         A connection that was admitted before `since_s` and has not sent anything counts as closed.
         """
-        met = self.met
-        left = self.left
-        for _ in range(min(met - self._seen, len(self._admitted_s))):
+        identified = self.met
+        closed = self.left
+        for _ in range(min(identified - self._seen, len(self._admitted_s))):
             self._admitted_s.popleft()
-        self._seen = met
+        self._seen = identified
         while self._admitted_s and self._admitted_s[0] < since_s:
             self._admitted_s.popleft()
-        return met - left + len(self._admitted_s)
+        return identified - closed + len(self._admitted_s)

@@ -41,14 +41,15 @@ class AboutNode:
         self.checkpoint_policy = checkpoint_policy
         self.crash = False
 
-    def answer(self, route: bytes, sequence: int, op: str, more: dict[str, Any]) -> None:
-        """Answer one of the operations in OF_THIS_NODE. `more` holds extra fields for the reply."""
+    def answer(self, route: bytes, sequence: int, op: str, extra_fields: dict[str, Any]) -> None:
+        """Answer one of NODE_OPERATIONS. `extra_fields` are added to the reply."""
         context = self.context
         if op == "snapshot":  # The reply is sent once the checkpoint is on disk.
             used_bytes = context.disk.usage()["used_bytes"]
             floor = self.raft.log.floor
             self.checkpoint_policy.ask(CheckpointRequest(route, sequence, context.now_ms, used_bytes, floor))
             return
+
         if op == "ping":
             body: dict[str, Any] = {
                 "now_ms": context.wall_ms, "revision": self.connections.revision, "applied": context.state.applied,
@@ -62,69 +63,87 @@ class AboutNode:
             self.crash = True
             body = {}
         else:
-            rooms = {**context.cluster_room.reported, self.raft.node: context.disk.room_bytes()}
-            around = self.around
+            free_bytes = {**context.cluster_room.reported, self.raft.node: context.disk.room_bytes()}
+            surroundings = self.around
             body = membership.cluster_info(
-                self.raft, context.state, around.connected, around.refusals, rooms, context.clock_ms
+                self.raft, context.state, surroundings.connected, surroundings.refusals, free_bytes, context.clock_ms
             )
-            if warning := membership.explain_ignored_peers(self.raft, context.state, around.addresses):
+            if warning := membership.explain_ignored_peers(self.raft, context.state, surroundings.addresses):
                 body["warning"] = warning
-        context.reply(route, sequence, body | more)
+
+        context.reply(route, sequence, body | extra_fields)
 
     def answer_checkpoints(self) -> None:
         """Reply to the clients whose requested checkpoint has been written to disk."""
         context = self.context
         floor = self.raft.log.floor
         policy = self.checkpoint_policy
-        for asked in policy.finished:
-            freed_bytes = max(0, asked.used_bytes - context.disk.usage()["used_bytes"])
+        for request in policy.finished:
+            freed_bytes = max(0, request.used_bytes - context.disk.usage()["used_bytes"])
             body = {"node": self.raft.node, "applied": policy.covered, "floor": floor}
-            body |= {"entries": floor - asked.floor, "freed_bytes": freed_bytes, "ms": context.now_ms - asked.asked_ms}
-            context.reply(asked.route, asked.sequence, body)
+            body |= {
+                "entries": floor - request.floor,
+                "freed_bytes": freed_bytes,
+                "ms": context.now_ms - request.asked_ms,
+            }
+            context.reply(request.route, request.sequence, body)
         policy.finished = []
 
     def not_primary_error(self) -> PenstockError:
         """Build the error for a request that only the primary can answer."""
         primary = self.raft.primary
         state = self.context.state
-        around = self.around
+        surroundings = self.around
         if primary and primary != self.raft.node:
             client = self._client_of(primary)
-            key = nodes_for_clients(self.raft, state, around.about).get(client or "", "") if state.access.realm else ""
-            return NotPrimary(f"node {self.raft.node} is a replica", "ask the primary", client, key, around.machine)
+            key = (
+                nodes_for_clients(self.raft, state, surroundings.about).get(client or "", "")
+                if state.access.realm
+                else ""
+            )
+            return NotPrimary(
+                f"node {self.raft.node} is a replica", "ask the primary", client, key, surroundings.machine
+            )
+
         node = self.raft.node
         voters = self.raft.members.voters
-        why = "the nodes are connected, but have not elected one"
+        reason = "the nodes are connected, but have not elected one"
         hint = "check the nodes' logs, disks and load"
         if node not in voters:
-            why = f"node {node} is not a voter"
+            reason = f"node {node} is not a voter"
             hint = "check its log, or ask another node"
-        elif missing := ", ".join(f"node {it}" for it in voters if it != node and it not in around.connected):
-            why = f"node {node} cannot reach {missing}"
+        elif missing := ", ".join(
+            f"node {voter}" for voter in voters if voter != node and voter not in surroundings.connected
+        ):
+            reason = f"node {node} cannot reach {missing}"
             hint = "start the nodes that are down, or repair the network"
-        return NoQuorum(f"no primary is known: {why}", hint)
+        return NoQuorum(f"no primary is known: {reason}", hint)
 
     def _client_of(self, node: int) -> str | None:
-        known = self.raft.addresses.get(node) or self.context.state.addresses.get(node)
-        return known.client if known is not None else None
+        address = self.raft.addresses.get(node) or self.context.state.addresses.get(node)
+        return address.client if address is not None else None
 
     def _status(self) -> dict[str, Any]:
         context = self.context
         state = self.context.state
-        about = self.around.about
+        node_info = self.around.about
         failed = context.applier.failed
-        primary = about["primary"] if self.raft.is_primary else self._client_of(self.raft.primary)
+        primary = node_info["primary"] if self.raft.is_primary else self._client_of(self.raft.primary)
         counters = {**vars(context.counters), "internal_errors": context.errors.count}
         activity = {"refuses_results": context.refuses_results, "thinning": self._is_thinning()}
-        slow = [round(ms) for at_ms, ms in counters.pop("latest_slow") if abs(context.wall_ms - at_ms) < 60_000]
+        slow_commits_ms = [
+            round(ms) for at_ms, ms in counters.pop("latest_slow") if abs(context.wall_ms - at_ms) < 60_000
+        ]
         troubles = {
-            "slow_disk_ms": max(slow) if sum(slow) >= SLOW_DISK_MS else None,
+            "slow_disk_ms": max(slow_commits_ms) if sum(slow_commits_ms) >= SLOW_DISK_MS else None,
             "failing_pools": self.blocking.pools.failures.list_repeated(context.now_ms),
         }
+
         return {
-            **about, "primary": primary, "role": self.raft.role.value, "term": self.raft.term,
+            **node_info, "primary": primary, "role": self.raft.role.value, "term": self.raft.term,
             "storage": context.disk.usage() | activity,
-            "applied": state.applied, "now_ms": context.wall_ms, "uptime_ms": context.clock_ms - about["started_ms"],
+            "applied": state.applied, "now_ms": context.wall_ms,
+            "uptime_ms": context.clock_ms - node_info["started_ms"],
             "clock": {"ahead_ms": context.clock_ahead_ms, "offset_ms": state.clock.offset_ms},
             "sessions": len(state.sessions), "queues": len(state.queues) - state.queues.topic_count,
             "topics": state.queues.topic_count,

@@ -97,10 +97,10 @@ class Applier:
         state = state_machine.state
         state.addresses = with_configured(state.addresses, state.applied)
 
-    def apply(self, entries: Iterable[Entry], known: int, now_ms: int) -> None:
+    def apply(self, entries: Iterable[Entry], final_index: int, now_ms: int) -> None:
         """Apply log entries until one fails.
 
-        The log is final up to index `known`. If a `SkipEntries` command up to that index names the failing entry, the
+        The log is final up to `final_index`. If a `SkipEntries` command up to that index names the failing entry, the
         entry is skipped.
         """
         state = self.state_machine.state
@@ -112,22 +112,22 @@ class Applier:
             except Exception as exception:
                 title = title_of(entry)
                 error = self._errors.error_of(exception, f"log entry {entry.index} ({title})")
-                if not self._retry(entry.index, known):
+                if not self._retry(entry.index, final_index):
                     self.failed = FailedEntry(entry.index, title, error.message, now_ms + RETRY_MS)
                     return
         self.failed = None
 
-    def _retry(self, index: int, known: int) -> bool:
+    def _retry(self, index: int, final_index: int) -> bool:
         """Rebuild the state through entry `index`, leaving out skipped entries.
 
         Returns False if the entry fails again.
         """
         try:
-            self.rebuild(index, known)
+            self.rebuild(index, final_index)
         except StateLost as error:
             if isinstance(error.__cause__, MemoryError):
                 raise  # Running out of memory is not the log entry's fault, so the entry must not be skipped.
-            self.rebuild(index - 1, known)
+            self.rebuild(index - 1, final_index)
             return False
         return True
 
@@ -137,7 +137,7 @@ class Applier:
         self.rebuild(failed.index, self._log.last)
         self.failed = None
 
-    def rebuild(self, end: int, known: int) -> None:
+    def rebuild(self, end: int, final_index: int) -> None:
         """Rebuild the state from the last checkpoint and the log, up to entry `end`.
 
         Raises StateLost if an entry fails.
@@ -151,17 +151,19 @@ class Applier:
         figures = state.job_figures
         state.__init__(state.rows.disk)  # type: ignore[misc]
         state.job_figures, figures.after = figures, max(figures.after, end)
+
         try:
             saved = self._disk.saved_state()
             checkpoint.restore(self.state_machine, saved.meta, saved.queues, saved.sessions)
             state.addresses = self._with_configured(state.addresses, state.applied)
-            skipped = self._given_up | {index for entry in self._entries(known) for index in _skipped_by(entry)}
+            skipped = self._given_up | {index for entry in self._entries(final_index) for index in _skipped_by(entry)}
             for entry in self._entries(end):
                 (self.state_machine.skip if entry.index in skipped else self.state_machine.apply)(entry)
         except self._errors.fatal:
             raise
         except Exception as error:
             raise StateLost(f"log entry {state.applied} cannot be applied: {type(error).__name__}: {error}") from error
+
         state.groups_to_wake |= groups_to_wake
         state.timers = timers
         self.rebuilt = True

@@ -95,12 +95,13 @@ class AuditRecorder:
             for name, value in args.items()
             if name not in CONTENTS and value not in (None, {}) and (name not in defaults or value != defaults[name])
         }
+
         access = self._context.state.access
         sessions = self._context.state.sessions
         if op == "key_remove" and (key := access.keys.get(args.get("public", b""))) is not None:
             recorded |= {"user": access.users[key.user].name, "kind": key.kind, "name": key.name}
-        if shown := _fingerprint_of(args.get("public"), recorded.get("kind", PASSWORD)):
-            recorded["fingerprint"] = shown
+        if key_fingerprint := _fingerprint_of(args.get("public"), recorded.get("kind", PASSWORD)):
+            recorded["fingerprint"] = key_fingerprint
         if op == "client_kick" and (session := sessions.get(args["session"])) is not None:
             user = access.users.get(session.user)
             recorded |= {"client": session.client, "user": None if user is None else user.name}
@@ -123,19 +124,22 @@ class AuditRecorder:
             args = {}
             sender = act.user, act.outcome, OTHERS
         sums = self._sums.setdefault(sender, {})
+
         if act.op not in sums and act.op not in ALONE and len(sums) >= OPS_MAX:
             act = act._replace(op=FURTHER)
             args = {}
-        before = sums.get(act.op)
-        if before is None:
+
+        total = sums.get(act.op)
+        if total is None:
             sums[act.op] = act._replace(args=kept(self._recorded_args(act.op, args)))
         else:
-            sums[act.op] = before._replace(count=before.count + act.count)
+            sums[act.op] = total._replace(count=total.count + act.count)
 
     def write_sums(self) -> None:
         """Write audit records for the requests and handshakes that were refused since the last call."""
         for address, count in Counter(self._context.around.take_refused()).items():
             self._add(Act(None, None, "", address, HANDSHAKE, {}, Unauthenticated.__name__, count), {})
+
         sums = self._sums
         self._sums = {}
         self.due_ms = self._context.now_ms + SUM_MS

@@ -114,12 +114,14 @@ class BlockingRequests:
         state.work += SOURCE_WORK * (len(sources) - 1)
         self._latest[session.id] = sources
         self.waiting.remove(session.id, sequence)  # A repeated request replaces the original.
+
         lease_id = session.leases.get(sequence)
         if args["shared"] and (shared := state.shared_leases.get(session.user)) is not None:
             lease_id = shared.leases.get((session.id, sequence))
         if lease_id is not None:  # The client repeated the request because the delivery was lost.
             leasing.repeat(route, sequence, state.leases[lease_id], sources, args.get("inline_max"))
             return
+
         deadline_ms = self.context.now_ms + args["wait_ms"]
         waiter = Waiter(
             sources, "pull", route, session.id, sequence, bounds_of(args, self.bounds), deadline_ms, session.user
@@ -144,8 +146,8 @@ class BlockingRequests:
         has_users = bool(self.context.state.access.realm)
         for source in sources:
             name, group, *_ = source
-            others = any(line != source for line in self.waiting.lines(name, group))
-            if others and (
+            has_other_lines = any(line != source for line in self.waiting.lines(name, group))
+            if has_other_lines and (
                 (name, group) in to_wake or (name, None) in to_wake or (has_users and self._leasing.has_more(source))
             ):
                 self._answer_pulls(name, group)
@@ -174,10 +176,10 @@ class BlockingRequests:
         """Return whether this is a pool's pull, and jobs are gathering in each of its queues that has any."""
         until_ms = self._gathering.until_ms
         now_ms = self.context.now_ms
-        others = [source for source in waiter.keys if until_ms.get(source.queue, 0) <= now_ms]
-        if len(others) == len(waiter.keys) or waiter.session not in self.context.state.pools.open:
+        other_sources = [source for source in waiter.keys if until_ms.get(source.queue, 0) <= now_ms]
+        if len(other_sources) == len(waiter.keys) or waiter.session not in self.context.state.pools.open:
             return False
-        return not any(map(self._leasing.has_more, others))
+        return not any(map(self._leasing.has_more, other_sources))
 
     def consumers(self, name: str, pools: Mapping[int, frozenset[str | None]]) -> Consumers:
         """Return the consumers of a queue that this node knows: those with waiting pulls or leases, and pools.
@@ -186,66 +188,72 @@ class BlockingRequests:
         """
         state = self.context.state
         queue = state.queue(name)
-        drained = {id for id in pools if (it := state.pools.current(id)) and state.pools.is_drained(it, name)}
-        waiting = [
+        drained = {id for id in pools if (period := state.pools.current(id)) and state.pools.is_drained(period, name)}
+        waiting_sources = [
             source
             for source in self.waiting.lines(name, "")
             if any(waiter.session not in drained for waiter in self.waiting.all(source))
         ]
-        present = {source.wanted for source in waiting}
+
+        filters = {source.wanted for source in waiting_sources}
         busy = {lease.session for lease in state.leases_of(queue)}
-        between_ms = self.context.now_ms - PULL_GAP_MS
+        recent_ms = self.context.now_ms - PULL_GAP_MS
         granted_ms = 0
-        for (id, _, wanted, session), at_ms in self._leasing.grants.items():
+        for (id, _, job_filter, session), at_ms in self._leasing.grants.items():
             if id == queue.id:
                 granted_ms = max(granted_ms, at_ms)
-                if session not in drained and (session in busy or (session in state.sessions and at_ms > between_ms)):
-                    present.add(wanted)
+                if session not in drained and (session in busy or (session in state.sessions and at_ms > recent_ms)):
+                    filters.add(job_filter)
+
         for session, tasks in pools.items():
             if session in drained:
                 continue
-            if asked := {source.wanted for source in self._latest.get(session, ()) if source.queue_id == queue.id}:
-                present |= asked
+            if latest_filters := {
+                source.wanted for source in self._latest.get(session, ()) if source.queue_id == queue.id
+            }:
+                filters |= latest_filters
             # The pool is starting, has been busy since this node became the primary, or has filled a call elsewhere.
             elif tasks and (
                 session not in self._latest or (session in state.sessions and state.sessions[session].leased)
             ):
-                present.add(Wanted(tasks | {None}))
-        state.work += (len(self._leasing.grants) + len(waiting) + len(pools)) >> 3
+                filters.add(Wanted(tasks | {None}))
+
+        state.work += (len(self._leasing.grants) + len(waiting_sources) + len(pools)) >> 3
         window = self.context.limits.in_flight_max
-        if waiting and not any(map(self._leasing.has_share_left, waiting)):
+        if waiting_sources and not any(map(self._leasing.has_share_left, waiting_sources)):
             window = 0
-        hosts = sorted({it.host for it in map(state.pools.current, drained) if it})
+        hosts = sorted({period.host for period in map(state.pools.current, drained) if period})
         busy_ranks = self.pools.count_if_all_busy(pools.keys() - drained)
-        return Consumers(present, granted_ms, window, drained=hosts, busy_ranks=busy_ranks)
+        return Consumers(filters, granted_ms, window, drained=hosts, busy_ranks=busy_ranks)
 
     def explain_withholding(self, name: str, offset: int) -> str:
         """Return a sentence if a waiting job is left to certain pools, or else ""."""
         queue = self.context.state.queue(name)
         return self.bad_hosts.explain(queue, offset) or self.other_versions.explain(queue, offset)
 
-    def count_consumers(self, name: str, only: str | None, pools: Collection[int]) -> int:
+    def count_consumers(self, name: str, only_group: str | None, pools: Collection[int]) -> int:
         """Count the sessions that wait for, hold, or recently held messages of a queue or topic, and those in `pools`.
 
-        If `only` is given, count only the consumers in that group.
+        If `only_group` is given, count only the consumers in that group.
         """
         state = self.context.state
         grants = self._leasing.grants
         queue = state.queue(name)
         after_ms = self.context.now_ms - PULL_GAP_MS
         state.work += (len(state.leases) + len(grants)) >> 5
+
         waiting = [
             waiter
             for group in self.waiting.groups(name)
-            if only in (None, group)
+            if only_group in (None, group)
             for line in self.waiting.lines(name, group)
             for waiter in self.waiting.all(line)
         ]
-        busy = {lease.session for lease in state.leases_of(queue) if only in (None, lease.group.name)}
+        busy = {lease.session for lease in state.leases_of(queue) if only_group in (None, lease.group.name)}
         served = {
             session
             for (id, group, _, session), at_ms in grants.items()
-            if id == queue.id and at_ms > after_ms and only in (None, group) and session in state.sessions
+            if id == queue.id and at_ms > after_ms and only_group in (None, group) and session in state.sessions
         }
         return len({*busy, *served, *pools, *(waiter.session for waiter in waiting)})
 
@@ -264,13 +272,15 @@ class BlockingRequests:
 
     # -- reads that wait ----------------------------------------------------------------------------------------------
 
-    def read(self, route: bytes, session: Session, sequence: int, op: str, args: dict[str, Any], asked: Args) -> None:
-        """Answer a read, or let it wait. `asked` has further fields for the reply."""
+    def read(
+        self, route: bytes, session: Session, sequence: int, op: str, args: dict[str, Any], reply_fields: Args
+    ) -> None:
+        """Answer a read, or let it wait. `reply_fields` has further fields for the reply."""
         self.waiting.remove(session.id, sequence)
         if op == "read":
             args = reads.with_first_offset(self.context.state, args)
         keys = reads.wait_keys(op, args)
-        args["asked"] = asked
+        args["asked"] = reply_fields
         waiter = Waiter(
             keys, op, route, session.id, sequence, args, self.context.now_ms + args["wait_ms"], session.user
         )
@@ -283,11 +293,11 @@ class BlockingRequests:
         """Wait for the outcome of the job that a `call` request has appended."""
         self.waiting.remove(session.id, sequence)
         answer, queue, _ = session.calls[sequence]
-        wanted = {"queue": queue, "offset": answer.body["offset"], "inline_max": args.get("inline_max")}
-        wanted[INCARNATION] = answer.body.get(INCARNATION, "")
-        wanted["asked"] = {INCARNATION: wanted[INCARNATION]} if wanted[INCARNATION] else NOTHING
+        read_args = {"queue": queue, "offset": answer.body["offset"], "inline_max": args.get("inline_max")}
+        read_args[INCARNATION] = answer.body.get(INCARNATION, "")
+        read_args["asked"] = {INCARNATION: read_args[INCARNATION]} if read_args[INCARNATION] else NOTHING
         deadline_ms = self.context.now_ms + args["wait_ms"]
-        waiter = Waiter(((queue,),), "call", route, session.id, sequence, wanted, deadline_ms, session.user)
+        waiter = Waiter(((queue,),), "call", route, session.id, sequence, read_args, deadline_ms, session.user)
         if self._try_answer(waiter):
             return
         try:
@@ -302,10 +312,10 @@ class BlockingRequests:
         caller = self._caller_of(waiter.route, ANYONE)
         if INCARNATION in waiter.args:
             check_incarnation(context.state, waiter.op, waiter.keys[0][0], waiter.args[INCARNATION])
-        found = reads.WAITING_READS[waiter.op](context.state, waiter.args, context.now_ms, context.payload, caller)
-        if found is None:
+        reply = reads.WAITING_READS[waiter.op](context.state, waiter.args, context.now_ms, context.payload, caller)
+        if reply is None:
             return False
-        context.reply(waiter.route, waiter.sequence, found.body | waiter.args["asked"], found.payload)
+        context.reply(waiter.route, waiter.sequence, reply.body | waiter.args["asked"], reply.payload)
         return True
 
     # -- events -------------------------------------------------------------------------------------------------------
@@ -337,21 +347,23 @@ class BlockingRequests:
     def _try_watch(self, waiter: Waiter) -> bool:
         args = waiter.args
         event_buffer = self.event_buffer
-        whole = event_buffer.holds(args["after"])
+        is_complete = event_buffer.holds(args["after"])
         caller = self._caller_of(waiter.route, ANYONE)
         may_see = None
         if caller is not None:
             may_see = lambda queue: SEE in caller.on(EVERYTHING if queue is None else queue)  # noqa: E731
+
         after = min(args["after"], event_buffer.last)
-        found, args["after"] = event_buffer.after(
+        matches, args["after"] = event_buffer.after(
             after, args["types"], args["limit"], may_see, args["subject"], args["newest"]
         )
         self.context.state.work += WATCH_WORK + event_buffer.count(after, args["after"])
-        if not found and whole:
+        if not matches and is_complete:
             # No event matched. `args["after"]` has moved past the searched events, so they will not be searched again.
             return False
-        events = [event.to_body(self._hidden(caller, event)) for event in found]
-        body = {"events": events, "next": cursor(args["after"]), "dropped": not whole}
+
+        events = [event.to_body(self._hidden(caller, event)) for event in matches]
+        body = {"events": events, "next": cursor(args["after"]), "dropped": not is_complete}
         self.context.reply(waiter.route, waiter.sequence, body)
         return True
 
@@ -377,8 +389,8 @@ class BlockingRequests:
         check_waiting(self.waiting, waiter, self.context.limits, caller)
         # End the wait when the caller's login key expires, because a waiting request is not authenticated again.
         if caller is not None and caller.expires_ms is not None:
-            left_ms = max(0, caller.expires_ms - self.context.wall_ms)
-            waiter.deadline_ms = min(waiter.deadline_ms, self.context.now_ms + left_ms)
+            remaining_ms = max(0, caller.expires_ms - self.context.wall_ms)
+            waiter.deadline_ms = min(waiter.deadline_ms, self.context.now_ms + remaining_ms)
         self.waiting.add(waiter)
         if waiter.op in FOR_RESULTS:
             self._gathering.note_reader(self.context.state, waiter.args["queue"], self.context.now_ms)
@@ -392,10 +404,11 @@ class BlockingRequests:
             self._answer_rest()
         if waiting.held:
             self._resume_held()
+
         while state.groups_to_wake:
             (name, group), _ = state.groups_to_wake.popitem()
-            for each in waiting.groups(name) if group is None else (group,):
-                self._answer_pulls(name, each)
+            for group_name in waiting.groups(name) if group is None else (group,):
+                self._answer_pulls(name, group_name)
             if group is None:  # A topic has new messages, so also wake reads that use no group.
                 self._answer_all((name,))
         if state.queues_with_ended_jobs:
@@ -403,10 +416,11 @@ class BlockingRequests:
                 self._answer_all((name,))
             state.queues_with_ended_jobs.clear()
         if state.rows_to_tell:
-            changed = state.rows_to_tell
+            changed_rows = state.rows_to_tell
             state.rows_to_tell = {}
-            for wait_key in dict.fromkeys(key for row in changed for key in reads.told_keys(*row)):
+            for wait_key in dict.fromkeys(key for row in changed_rows for key in reads.told_keys(*row)):
                 self._answer_all(wait_key)
+
         # Requests for queues that were just deleted have been refused above, so every timed-out request's queue still
         # exists.
         for waiter in waiting.take_due(context.now_ms):
@@ -429,21 +443,25 @@ class BlockingRequests:
         lines = self.waiting.lines(queue, group)
         if not lines:  # No pull is waiting for this group, which is usual after an ack.
             return
+
         has_users = bool(self.context.state.access.realm)
-        held = self._leasing.held_by_users(queue, group) if has_users else NOTHING_HELD
-        firsts = [waiting.first(line) for line in lines]
+        leased_by_user = self._leasing.held_by_users(queue, group) if has_users else NOTHING_HELD
+        first_waiters = [waiting.first(line) for line in lines]
         heads = [
-            (held.get(lines[at].user, 0), first.number, at) for at, first in enumerate(firsts) if first is not None
+            (leased_by_user.get(lines[index].user, 0), first.number, index)
+            for index, first in enumerate(first_waiters)
+            if first is not None
         ]
         heapify(heads)
+
         while heads:
             if self.context.reply_bytes >= REPLY_BYTES_MAX:
                 self._unanswered[queue, group] = None
                 self.has_more = True
                 return
-            at = heads[0][-1]
-            line = lines[at]
-            waiter = waiting.first(lines[at])
+            index = heads[0][-1]
+            line = lines[index]
+            waiter = waiting.first(lines[index])
             if waiter is not None and not self._leasing.may_serve(waiter, line):
                 waiting.hold(line)
             elif waiter is not None and not self._try_answer(waiter) and not self._step_aside(waiter):
@@ -451,14 +469,14 @@ class BlockingRequests:
                 # Nothing is left for this pull, so skip all pulls that accept the same tasks and resource needs. There
                 # may be a thousand of them.
                 if heads and not self._leasing.has_more(line):
-                    found = self._leasing.numbers_of(line)
-                    heads = [head for head in heads if self._leasing.numbers_of(lines[head[-1]]) != found]
+                    kind_numbers = self._leasing.numbers_of(line)
+                    heads = [head for head in heads if self._leasing.numbers_of(lines[head[-1]]) != kind_numbers]
                     heapify(heads)
                 continue
             if (waiter := waiting.first(line)) is None:
                 heappop(heads)
             else:
-                heapreplace(heads, (held.get(line.user, 0), waiter.number, at))
+                heapreplace(heads, (leased_by_user.get(line.user, 0), waiter.number, index))
 
     def _step_aside(self, waiter: Waiter) -> bool:
         """Move a pull that was passed over to lines of its own, and return whether it was still in shared lines."""
@@ -473,8 +491,8 @@ class BlockingRequests:
         """
         state = self.context.state
         may_serve = self._leasing.may_serve
-        for session_id, held in self.waiting.still_held():
-            if session_id not in state.sessions or any(may_serve(waiter, source) for waiter, source in held):
+        for session_id, pulls in self.waiting.still_held():
+            if session_id not in state.sessions or any(may_serve(waiter, source) for waiter, source in pulls):
                 for source in self.waiting.resume(session_id):
                     state.wake_group(source.queue, source.group)
 

@@ -88,6 +88,7 @@ def take(state_machine: StateMachine, consensus: Consensus) -> Checkpoint:
     leases: dict[int, list[Lease]] = {}
     for lease in state.leases.values():
         leases.setdefault(lease.queue_id, []).append(lease)
+
     state.sort_touched()
     for queue in filter(None, map(state.queues.with_id, sorted(state.unsaved_queues))):
         queue.save_submitters()
@@ -98,14 +99,16 @@ def take(state_machine: StateMachine, consensus: Consensus) -> Checkpoint:
         rows.write("state", session_key(session.id), _pack_session(session))
     rows.write("state", b"meta", _pack_meta(state))
     rows.write("state", b"consensus", pack_consensus(consensus))
+
     used, unused = state.references.take()
-    made = Checkpoint(
+    checkpoint = Checkpoint(
         state.applied, PROTOCOLS[state.protocol].disk_format, consensus.floor, rows.take(),
         used | state.skipped.keys(), unused,
     )  # fmt: skip
+
     state.unsaved_queues, state.touched_tables, state.touched_sessions = set(), set(), set()
     state.changes = 0
-    return made
+    return checkpoint
 
 
 def _restore_tables(state: State) -> None:
@@ -116,6 +119,7 @@ def _restore_tables(state: State) -> None:
             state.unswept_tables[table.id] = table
         else:
             state.tables[table.name] = table
+
     state.holds.restore()
     for (lease_id,), hold in sorted(state.holds.values.items()):
         state.sessions[hold.session].holds.append(lease_id)
@@ -140,6 +144,7 @@ def digest(state_machine: StateMachine) -> str:
     leases: dict[int, list[Lease]] = {}
     for lease in state.leases.values():
         leases.setdefault(lease.queue_id, []).append(lease)
+
     parts: list[Any] = [_pack_meta(state)]
     for id, queue in state.queues.load_all().items():
         parts.append(row_of(queue, leases.get(id, [])))
@@ -193,6 +198,7 @@ def restore(state_machine: StateMachine, meta: bytes | None, queues: list[bytes]
     state = state_machine.state
     if meta is None:
         return
+
     fields = full_meta(msgpack.unpackb(meta))
     state.applied = fields["applied"]
     state.stamp_ms = fields["stamp_ms"]
@@ -210,6 +216,7 @@ def restore(state_machine: StateMachine, meta: bytes | None, queues: list[bytes]
         state.access = AccessTable.unpack(fields["access"])
     if "audit" in fields:
         state.audit.restore(fields["audit"])
+
     for raw in sessions:
         row = full_session(msgpack.unpackb(raw, use_list=False))
         id, secret, client, last, answers, calls, cancelled, is_silent, user = row
@@ -219,10 +226,12 @@ def restore(state_machine: StateMachine, meta: bytes | None, queues: list[bytes]
         session.calls = {sequence: (Answer(*answer), queue, crc) for sequence, (answer, queue, crc) in calls}
         session.cancelled = {lease: list(ranges) for lease, ranges in cancelled}
         state.sessions[id] = session
+
     _restore_tables(state)
     state.pools.restore()
-    state.pools.drains = {Drain(*each) for each in fields.get("drains", ())}
+    state.pools.drains = {Drain(*drain_fields) for drain_fields in fields.get("drains", ())}
     state.values.restore(fields.get("values", 0))
+
     with_cells = queues_with_cells(state.rows)
     for raw in queues:
         _restore_queue(state, unpack_row(raw), with_cells)
@@ -234,6 +243,7 @@ def _restore_queue(state: State, row: QueueRow, with_cells: set[int]) -> None:
     if row.id not in with_cells and row.is_quiet() and is_counted:
         state.queues.add(IdleQueue(row))
         return
+
     state.queues.add(queue := queue_of(row, state.rows, state.clock))
     # The stored row had no job counts, so make the next checkpoint save the counts that `queue_of` has computed.
     if not is_counted:

@@ -78,11 +78,13 @@ class CheckpointPolicy:
         if applied != self._applied:
             self._applied = applied
             self._applied_ms = now_ms
+
         entries = applied - self.covered
         if not entries:
             return self.is_overdue
         if self.is_overdue or rows + entries // ENTRIES_EACH >= self._rows_max:
             return True
+
         logged_bytes = self.log.bytes_after(self.covered)
         if entries >= entries_max or logged_bytes >= bytes_max or now_ms - self._applied_ms >= IDLE_MS:
             return True
@@ -90,7 +92,9 @@ class CheckpointPolicy:
 
     def ask(self, request: CheckpointRequest) -> None:
         """Register a request to answer after the next checkpoint. A repeated request replaces the original."""
-        self.requested = [it for it in self.requested if (it.route, it.sequence) != (request.route, request.sequence)]
+        self.requested = [
+            other for other in self.requested if (other.route, other.sequence) != (request.route, request.sequence)
+        ]
         self.requested.append(request)
 
     def floor(self, applied: int, is_alone: bool, retain_bytes: int) -> int:
@@ -99,15 +103,15 @@ class CheckpointPolicy:
             return applied
         lowest = max(self.log.floor, applied - (KEPT_ENTRIES if self.requested else RETAIN_ENTRIES))
         indexes = range(lowest, applied)
-        return lowest + bisect_left(indexes, True, key=lambda at: self.log.bytes_after(at) <= retain_bytes)
+        return lowest + bisect_left(indexes, True, key=lambda index: self.log.bytes_after(index) <= retain_bytes)
 
-    def made(self, taken: Checkpoint, is_alone: bool, floor_max: int, now_ms: int) -> None:
+    def made(self, checkpoint: Checkpoint, is_alone: bool, floor_max: int, now_ms: int) -> None:
         """Record that a checkpoint was made.
 
         Clients that asked for a checkpoint keep waiting if the log could not be trimmed far enough yet.
         """
-        applied = taken.applied
-        self._rows_max = max(ROWS_MAX, _repeated_bytes(taken) // STATE_BYTES_EACH)
+        applied = checkpoint.applied
+        self._rows_max = max(ROWS_MAX, _repeated_bytes(checkpoint) // STATE_BYTES_EACH)
         self.covered = applied
         self._made_ms = now_ms
         self.is_overdue = False
@@ -118,17 +122,17 @@ class CheckpointPolicy:
     def failed(self, now_ms: int) -> list[CheckpointRequest]:
         """Record that a checkpoint failed, and return the requests that were waiting for it."""
         self.retry_ms = now_ms + RETRY_MS
-        asked = self.requested
+        requests = self.requested
         self.requested = []
-        return asked
+        return requests
 
 
-def _repeated_bytes(taken: Checkpoint) -> int:
+def _repeated_bytes(checkpoint: Checkpoint) -> int:
     """Estimate the bytes that every checkpoint repacks, however little has changed.
 
     These are all schedules, the active sessions, and the leases of a busy queue. If they are large, more frequent
     checkpoints would hardly be any shorter.
     """
-    sizes = {key: len(row) for key, row in taken.rows["state"].items() if row is not None}
-    of_queues = [size for key, size in sizes.items() if key[:1] == b"q"]
-    return sum(sizes.values()) - sum(of_queues) + max(of_queues, default=0)
+    sizes = {key: len(row) for key, row in checkpoint.rows["state"].items() if row is not None}
+    queue_sizes = [size for key, size in sizes.items() if key[:1] == b"q"]
+    return sum(sizes.values()) - sum(queue_sizes) + max(queue_sizes, default=0)

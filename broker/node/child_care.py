@@ -38,6 +38,7 @@ def due(context: TurnContext) -> Iterator[cmd.Command]:
     children = context.state.children
     if children.look():
         yield from _forget_released(state)
+
     work_max = state.work + WORK_MAX
     while children.orphans and state.protocol >= LONG_LIFE_PROTOCOL and state.work < work_max and not state.parent_ends:
         (queue_id, first), _ = children.orphans.popitem()
@@ -69,13 +70,14 @@ def _end_orphans(context: TurnContext, queue: Queue, batch: Extent) -> Iterator[
     """Yield a command for each deleted queue among the parents of a batch, if the command would change anything."""
     state = context.state
     for name, incarnation in parents_in(batch.properties):
-        other = state.queues.get(name)
-        is_unmarked = other is not None and other.incarnation == incarnation
-        if other is not None and is_unmarked:
-            if incarnation or other.created_ms <= _submitted_ms(context, batch):
+        parent_queue = state.queues.get(name)
+        is_unmarked = parent_queue is not None and parent_queue.incarnation == incarnation
+        if parent_queue is not None and is_unmarked:
+            if incarnation or parent_queue.created_ms <= _submitted_ms(context, batch):
                 continue
-        elif other is not None and other.paused and not other.next:
+        elif parent_queue is not None and parent_queue.paused and not parent_queue.next:
             continue  # An import creates all queues first, and each gets its incarnation together with its jobs.
+
         # A dead letter stays for people to look at. Its job is ended if it is retried.
         jobs = () if queue.name.endswith(DEAD_SUFFIX) else _taking_results(context.payload, queue, batch, name)
         is_needed = jobs or is_unmarked or (batch.first,) in queue.waiting_batches.values

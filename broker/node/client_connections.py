@@ -70,14 +70,14 @@ class ClientConnections:
         context: TurnContext,
         housekeeping: Housekeeping,
         random: Random,
-        about: dict[str, Any],
+        node_info: dict[str, Any],
         keys: Mapping[bytes, bytes],
         node_keys: AbstractSet[bytes],
     ) -> None:
         self.context = context
         self.housekeeping = housekeeping
         self.random = random
-        self.about = about
+        self.about = node_info
         self.keys = keys
         self.node_keys = node_keys
         self._connections: dict[bytes, Connection] = {}
@@ -90,6 +90,7 @@ class ClientConnections:
         access = self.context.state.access
         if not access.realm:
             return None
+
         caller = self._holder(access, route)
         if caller is None:
             raise Unauthenticated("this connection was not made with a known key", "log in: penstock login ADDRESS")
@@ -126,29 +127,35 @@ class ClientConnections:
         key = self.key_of(route)
         return route if key is None else key.user
 
-    def concerned(self, before: AccessTable, access: AccessTable) -> tuple[list[bytes], list[bytes]]:
+    def concerned(self, old_access: AccessTable, access: AccessTable) -> tuple[list[bytes], list[bytes]]:
         """Compare two access tables. Return the connections whose key was revoked, and those whose rights changed."""
         revoked: list[bytes] = []
         changed: list[bytes] = []
-        if (before.users, before.roles) == (access.users, access.roles) and before.keys.keys() <= access.keys.keys():
+        if (old_access.users, old_access.roles) == (
+            access.users,
+            access.roles,
+        ) and old_access.keys.keys() <= access.keys.keys():
             return revoked, changed  # Keys were only added, typically by a login, so no connection is affected.
+
         for route in self.keys:
             caller = self._holder(access, route)
-            former = self._holder(before, route)
+            old_caller = self._holder(old_access, route)
             if caller is None:
                 revoked.append(route)
-            elif former is None or former.grants != caller.grants:
+            elif old_caller is None or old_caller.grants != caller.grants:
                 changed.append(route)
         return revoked, changed
 
     def sessions_of(self, routes: Sequence[bytes]) -> list[int]:
         """Return the live sessions of these connections, except sessions that another connection has taken over."""
-        these = {*routes} & self._connections.keys()
-        if not these:
+        known_routes = {*routes} & self._connections.keys()
+        if not known_routes:
             return []
-        others = {connection.session for route, connection in self._connections.items() if route not in these}
-        found = {self._connections[route].session for route in these}
-        return sorted((found - others) & self.context.state.sessions.keys())
+        other_sessions = {
+            connection.session for route, connection in self._connections.items() if route not in known_routes
+        }
+        session_ids = {self._connections[route].session for route in known_routes}
+        return sorted((session_ids - other_sessions) & self.context.state.sessions.keys())
 
     def routes_of(self, session_id: int) -> list[bytes]:
         """Return the connections of a session.
@@ -166,10 +173,10 @@ class ClientConnections:
         requests pay nothing for this list.
         """
         self.context.state.work += len(self._connections)
-        latest = {connection.session: route for route, connection in self._connections.items()}
-        ids = sorted(id for id in latest.keys() & self.context.state.sessions.keys() if id > args["after"])
+        latest_routes = {connection.session: route for route, connection in self._connections.items()}
+        ids = sorted(id for id in latest_routes.keys() & self.context.state.sessions.keys() if id > args["after"])
         items = [
-            self._about(latest[id]) | {"address": address_of(latest[id]), "waiting": waiting_of(id)}
+            self._about(latest_routes[id]) | {"address": address_of(latest_routes[id]), "waiting": waiting_of(id)}
             for id in ids[: args["limit"]]
         ]
         return {"items": items, "more": len(ids) > len(items)}
@@ -225,6 +232,7 @@ class ClientConnections:
         token = args.get("session")
         caller = self.caller(route, ANYONE if token is None else OPERATIONS["hello"].rule)
         user = NODE_USER if caller is None else caller.user
+
         if token is None:
             check_sessions(context.state, context.limits, caller)
             secret = f"{self.random.getrandbits(64):016x}"
@@ -234,6 +242,7 @@ class ClientConnections:
             session = self._resume(token, user)
             if sequence > 0 and session.recall(sequence) is None:
                 context.propose(session.id, sequence, cmd.UseSequence(), b"", request_crc)
+
         self._connections[route] = Connection(session.id, context.now_ms)
         self.housekeeping.away.pop(session.id, None)
         self.greet(route, args)
@@ -302,12 +311,13 @@ class ClientConnections:
             raise ProtocolError(
                 f"bye needs a positive sequence number, not {sequence}", "number the changes of a session 1, 2, 3 ..."
             )
-        known = session.recall(sequence, request_crc)
-        fresh = known is None
-        if known is None:
-            known = self.context.propose(session.id, sequence, cmd.EndSession(session.id, False))
-        self.context.answer(route, sequence, known)
-        return fresh
+
+        answer = session.recall(sequence, request_crc)
+        is_new = answer is None
+        if answer is None:
+            answer = self.context.propose(session.id, sequence, cmd.EndSession(session.id, False))
+        self.context.answer(route, sequence, answer)
+        return is_new
 
     def end_session(self, session_id: int) -> None:
         """Stop tracking a session that has ended. Its connection may open a new session."""
@@ -328,8 +338,10 @@ class ClientConnections:
             self.housekeeping.away.update(dict.fromkeys(sorted(without_bye - connected), until_ms))
 
 
-def nodes_for_clients(raft: Raft, state: State, about: dict[str, Any]) -> dict[str, str]:
+def nodes_for_clients(raft: Raft, state: State, node_info: dict[str, Any]) -> dict[str, str]:
     """Return a dictionary that maps each member's client endpoint to its public key."""
-    known = state.addresses | raft.addresses
-    listed = [known[node] for node in raft.members.everyone if node in known]
-    return {address.client: address.key for address in listed} or {about["primary"]: about.get("key", "")}
+    addresses = state.addresses | raft.addresses
+    member_addresses = [addresses[node] for node in raft.members.everyone if node in addresses]
+    return {address.client: address.key for address in member_addresses} or {
+        node_info["primary"]: node_info.get("key", "")
+    }

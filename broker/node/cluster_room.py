@@ -7,9 +7,10 @@ primary refuses messages as soon as any reachable voter has no space for them. T
 copies are still complete, and consumers can free space.
 
 But a minority with full disks must not block the cluster forever. If no message of a given size has fit for
-PATIENCE_MS, the full voters are ignored, as long as the other voters form a majority. The ignored voters stop accepting
-entries when their disks are almost full (`RaftState.has_room`), and catch up when they have space again. If the primary
-itself is full, it hands its role to a voter with space (`successor`), which then waits for PATIENCE_MS again.
+FULL_TIMEOUT_MS, the full voters are ignored, as long as the other voters form a majority. The ignored voters stop
+accepting entries when their disks are almost full (`RaftState.has_room`), and catch up when they have space again. If
+the primary itself is full, it hands its role to a voter with space (`successor`), which then waits for FULL_TIMEOUT_MS
+again.
 """
 
 from __future__ import annotations
@@ -53,25 +54,28 @@ class ClusterRoom:
         self.successor = 0  # The node that should take over because this primary's disk is full, or 0 for none.
         self._shortages: dict[int, _Shortage] = {}
 
-    def least(self, size: int, own_bytes: int, now_ms: int) -> NodeRoom:
+    def least(self, size: int, local_bytes: int, now_ms: int) -> NodeRoom:
         """Return the voting node with the least free disk space, ignoring nodes that have been full for too long.
 
-        `size` is the number of bytes about to be published, and `own_bytes` is the free space of this node.
+        `size` is the number of bytes about to be published, and `local_bytes` is the free space of this node.
         """
-        me = self._raft.node
+        this_node = self._raft.node
         voters = self._raft.members.voters
-        rooms = {node: self._room(node) for node in voters if node in self.reported and node != me} | {me: own_bytes}
-        self._note_shortages(rooms, size, now_ms)
-        lasting = {node for node, it in self._shortages.items() if now_ms - it.since_ms >= PATIENCE_MS}
-        with_room = {node: room for node, room in rooms.items() if node not in lasting}
+        free_by_node = {node: self._room(node) for node in voters if node in self.reported and node != this_node} | {
+            this_node: local_bytes
+        }
+        self._note_shortages(free_by_node, size, now_ms)
+
+        timed_out = {node for node, shortage in self._shortages.items() if now_ms - shortage.since_ms >= PATIENCE_MS}
+        with_room = {node: free_bytes for node, free_bytes in free_by_node.items() if node not in timed_out}
         self.successor, self.passed_over = 0, set()
-        if lasting and len(with_room) >= quorum.size(voters):
-            if me in lasting:
+        if timed_out and len(with_room) >= quorum.size(voters):
+            if this_node in timed_out:
                 self.successor = max(with_room, key=lambda node: (with_room[node], node))
             else:
-                rooms = with_room
-                self.passed_over = lasting
-        return min(NodeRoom(room, node) for node, room in rooms.items())
+                free_by_node = with_room
+                self.passed_over = timed_out
+        return min(NodeRoom(free_bytes, node) for node, free_bytes in free_by_node.items())
 
     def _room(self, node: int) -> int:
         """Return a node's reported free disk space, minus the size of the log entries that it has yet to copy."""
@@ -79,11 +83,12 @@ class ClusterRoom:
         lag_bytes = self._raft.log.bytes_after(peer.match) if peer is not None and peer.match else 0
         return max(0, self.reported[node] - lag_bytes)
 
-    def _note_shortages(self, rooms: Mapping[int, int], size: int, now_ms: int) -> None:
-        for node, known in list(self._shortages.items()):
-            if node not in rooms or rooms[node] >= size >= known.size:
+    def _note_shortages(self, free_by_node: Mapping[int, int], size: int, now_ms: int) -> None:
+        for node, shortage in list(self._shortages.items()):
+            if node not in free_by_node or free_by_node[node] >= size >= shortage.size:
                 del self._shortages[node]
-        for node, room in rooms.items():
-            if room < size:
-                known = self._shortages.get(node, _Shortage(now_ms, size))
-                self._shortages[node] = _Shortage(known.since_ms, min(known.size, size))
+
+        for node, free_bytes in free_by_node.items():
+            if free_bytes < size:
+                shortage = self._shortages.get(node, _Shortage(now_ms, size))
+                self._shortages[node] = _Shortage(shortage.since_ms, min(shortage.size, size))

@@ -30,43 +30,48 @@ class DeclaredQueues:
         # Some options need a recent protocol, or users. A new broker has both after a moment.
         if self._commands and (state.protocol < LONG_LIFE_PROTOCOL or (self._needs_users and not state.access.realm)):
             return
+
         self.term = context.raft.term
-        for wanted in self._commands:
-            queue = state.queues.get(wanted.name)
-            if queue is None and wanted.name not in state.tables:
-                _create(context, wanted)
-            elif queue is not None and queue.kind == wanted.kind:
-                _compare(queue, wanted)
+        for declared in self._commands:
+            queue = state.queues.get(declared.name)
+            if queue is None and declared.name not in state.tables:
+                _create(context, declared)
+            elif queue is not None and queue.kind == declared.kind:
+                _compare(queue, declared)
             else:
                 logger.warning(
                     "the configuration declares the %s %s, but that is a %s: choose another name",
-                    wanted.kind, wanted.name, TABLE if queue is None else queue.kind,
+                    declared.kind, declared.name, TABLE if queue is None else queue.kind,
                 )  # fmt: skip
 
 
-def _create(context: TurnContext, wanted: cmd.Create) -> None:
+def _create(context: TurnContext, declared: cmd.Create) -> None:
     try:
-        CREATION_CHECKS[cmd.Create](context.state, wanted, context.limits, None)
-        answer = context.propose(0, 0, wanted)
+        CREATION_CHECKS[cmd.Create](context.state, declared, context.limits, None)
+        answer = context.propose(0, 0, declared)
         problem = "" if answer.status == "ok" else f"{answer.body['message']} ({answer.body['hint']})"
     except PenstockError as error:
         problem = str(error)
+
     if problem:
-        logger.error("cannot create the %s %s, which the configuration declares: %s", wanted.kind, wanted.name, problem)
+        logger.error(
+            "cannot create the %s %s, which the configuration declares: %s", declared.kind, declared.name, problem
+        )
     else:
-        logger.info("created the %s %s, which the configuration declares", wanted.kind, wanted.name)
+        logger.info("created the %s %s, which the configuration declares", declared.kind, declared.name)
 
 
-def _compare(queue: Queue, wanted: cmd.Create) -> None:
+def _compare(queue: Queue, declared: cmd.Create) -> None:
     stored = queue.options._asdict()
-    other = {name: value for name, value in wanted.options.items() if not is_same(name, stored[name], value)}
-    if not other:
+    differences = {name: value for name, value in declared.options.items() if not is_same(name, stored[name], value)}
+    if not differences:
         return
-    flags = " ".join(_format_flag(name, value) for name, value in other.items())
-    is_fixed = any(OPTIONS[name].fixed for name in other)
+
+    flags = " ".join(_format_flag(name, value) for name, value in differences.items())
+    is_fixed = any(OPTIONS[name].fixed for name in differences)
     logger.warning(
         "the %s %s keeps %s, which differs from the configuration: correct the file, or %s",
-        queue.kind, queue.name, ", ".join(option_text(name, stored[name]) for name in other),
+        queue.kind, queue.name, ", ".join(option_text(name, stored[name]) for name in differences),
         f"use a new {queue.kind}" if is_fixed else f"run `penstock {queue.kind} configure {queue.name} {flags}`",
     )  # fmt: skip
 

@@ -31,27 +31,31 @@ def handle_fairly(
     # Only one request arrived, so there is no need to divide the work among clients.
     if received and not received[1:2]:
         return [] if handle(*received[0]) else [*received]
-    left: list[Message] = []
-    used: dict[Payer, int] = {}
+
+    postponed: list[Message] = []
+    work_by_payer: dict[Payer, int] = {}
     state = context.state
-    before = context.state.work
-    is_any_spent = False  # Until a share is used up, there is no need to look up the payer of each request.
+    counted_work = context.state.work
+    is_any_share_spent = False  # Until a share is used up, there is no need to look up the payer of each request.
+
     for count, message in enumerate(received, 1):
         route, frames = message
-        if is_any_spent and used.get(payer_of(route), 0) >= SHARE_MAX:
-            left.append(message)
+        if is_any_share_spent and work_by_payer.get(payer_of(route), 0) >= SHARE_MAX:
+            postponed.append(message)
             continue
         if not handle(route, frames):
-            left.append(message)
-        if state.work != before:
+            postponed.append(message)
+
+        if state.work != counted_work:
             payer = payer_of(route)
-            used[payer] = used.get(payer, 0) + state.work - before
-            before = state.work
-            if used[payer] >= SHARE_MAX:
-                is_any_spent = True
-        if context.reply_bytes >= REPLY_BYTES_MAX or before >= WORK_MAX:
-            left += received[count:]
+            work_by_payer[payer] = work_by_payer.get(payer, 0) + state.work - counted_work
+            counted_work = state.work
+            if work_by_payer[payer] >= SHARE_MAX:
+                is_any_share_spent = True
+        if context.reply_bytes >= REPLY_BYTES_MAX or counted_work >= WORK_MAX:
+            postponed += received[count:]
             break
-    if left and used:
-        left.sort(key=lambda message: used.get(payer_of(message[0]), 0))
-    return left
+
+    if postponed and work_by_payer:
+        postponed.sort(key=lambda message: work_by_payer.get(payer_of(message[0]), 0))
+    return postponed

@@ -33,27 +33,32 @@ OVERDRAFT_BYTES: Final = 4 << 20
 
 
 def check_growth(context: TurnContext, op: str, command: cmd.Command, size: int) -> None:
-    """Reserve space for an operation in GROWING, whose payload has `size` bytes. Raises StorageFull."""
+    """Reserve space for one of GROWING_OPERATIONS, whose payload has `size` bytes. Raises StorageFull."""
     if type(command) is cmd.Transact and not command.completes:
         return
     try:
         context.reserve_bytes(size)
     except StorageFull as error:
         count, freed_bytes = _settled(context.state, command)
-        needed = size + RECORD_BYTES * count
-        is_freeing = FREEING * needed <= freed_bytes and context.disk.can_write(needed + _unwritten_bytes(context))
-        if is_freeing or (size <= SMALL_BYTES * count and _take_spare(context, needed)):
+        needed_bytes = size + RECORD_BYTES * count
+        is_freeing = FREEING * needed_bytes <= freed_bytes and context.disk.can_write(
+            needed_bytes + _unwritten_bytes(context)
+        )
+        if is_freeing or (size <= SMALL_BYTES * count and _take_spare(context, needed_bytes)):
             return
+
         if op not in OF_OUTCOMES:
             raise
         context.result_refused_ms = context.now_ms
-        why = f"{error.message.partition(':')[0]}: no results are stored until there is room again"
-        if (room := context.room_bytes - ACK_ROOM_BYTES) > 0:
-            of_node = f" of node {context.full_node}" if context.raft.peers else ""
-            what = "this result needs" if count == 1 else f"these {count} results need"
-            why = f"{what} {size_text(size)}, but the storage{of_node} has room for only {size_text(room)}"
+        message = f"{error.message.partition(':')[0]}: no results are stored until there is room again"
+        if (free_bytes := context.room_bytes - ACK_ROOM_BYTES) > 0:
+            node_suffix = f" of node {context.full_node}" if context.raft.peers else ""
+            subject = "this result needs" if count == 1 else f"these {count} results need"
+            message = (
+                f"{subject} {size_text(size)}, but the storage{node_suffix} has room for only {size_text(free_bytes)}"
+            )
         raise StorageFull(
-            why,
+            message,
             "delete results with `penstock job forget`, free some of its disk, or give a larger [storage] map_size",
         ) from None
     context.overdrawn_bytes = 0
@@ -76,11 +81,12 @@ def _take_spare(context: TurnContext, size: int) -> bool:
 def _settled(state: State, command: cmd.Command) -> tuple[int, int]:
     """Return how many jobs a command settles (at least 1), and the bytes of the jobs that it completes."""
     if isinstance(command, cmd.Transact):
-        parts = [each[:2] for each in command.completes]
+        parts = [completion[:2] for completion in command.completes]
     elif isinstance(command, (cmd.Complete, cmd.Nack, cmd.Reject)):
         parts = [(command.lease, command.ranges)]
     else:
         return 1, 0
+
     count = size = 0
     for lease_id, ranges in parts:
         if (lease := state.leases.get(lease_id)) is not None and (spans := lease.split(ranges)) is not None:

@@ -34,6 +34,7 @@ class Gathering:
         if len(self._streaks) > QUEUES_MAX:
             self._streaks.clear()
             self.until_ms.clear()
+
         streak = streak + 1 if now_ms - last_ms <= GATHER_MS else 1
         self._streaks[name] = now_ms, streak
         if streak >= STREAK and self.until_ms.get(name, 0) <= now_ms:

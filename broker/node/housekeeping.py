@@ -75,8 +75,8 @@ RESUME_MS = 1_000  # How long housekeeping pauses after one of its commands has 
 class Housekeeping:
     """Finds the commands that have become due on the primary.
 
-    `last_request_ms` maps each session to the time of its latest request. The node does not call `due` before the time
-    `resume_ms`.
+    `last_request_ms` maps each session to the time of its latest request. The node does not call `due_commands` before
+    the time `resume_ms`.
     """
 
     def __init__(self, state: State, schedule_runner: ScheduleRunner, now_ms: int) -> None:
@@ -90,9 +90,11 @@ class Housekeeping:
         # Maps each disconnected session to the time when its leases end. Only connections that broke on this primary
         # count, because clients of the previous primary may still be reconnecting.
         self.away: dict[int, int] = {}
+
         self._timers = self._all_timers(max(0, now_ms - state.stamp_ms))
         self._timers_max = max(TIMERS_MAX, 2 * len(self._timers))
         self._sessions_ms = now_ms + SESSIONS_MS  # The time of the next check of the sessions.
+
         self.rates = RateHistory(state)
         self._scan = RetentionScan(state, now_ms + SCAN_MS, self.rates)
         self._sizes = SizeScan(state, now_ms)
@@ -104,32 +106,34 @@ class Housekeeping:
         # The housekeeping commands that failed because of a bug, each with the time when it may be proposed again.
         self._failed: dict[Command, int] = {}
 
-    def _all_timers(self, away_ms: int) -> list[Timer]:
-        """Build the heap of all timers from the state, delaying the end of each lease by `away_ms`.
+    def _all_timers(self, downtime_ms: int) -> list[Timer]:
+        """Build the heap of all timers from the state, delaying the end of each lease by `downtime_ms`.
 
         Clients cannot extend their leases while there is no primary, so leases keep the time that they had left.
         """
-        timers = [Timer(lease.ends_ms + away_ms, lease.id, "", "") for lease in self.state.leases.values()]
+        timers = [Timer(lease.ends_ms + downtime_ms, lease.id, "", "") for lease in self.state.leases.values()]
         holds = self.state.holds.values.items()
-        timers += [Timer(hold.ends_ms + away_ms, lease_id, "", "") for (lease_id,), hold in holds]
+        timers += [Timer(hold.ends_ms + downtime_ms, lease_id, "", "") for (lease_id,), hold in holds]
         # Queues that are not loaded from disk have no delayed or expiring messages, so they need no timers.
         for queue in self.state.queues.loaded.values():
             for group in queue.groups.values():
                 group.timer_ms = None
                 # Passing -1 includes messages that became due or expired while there was no primary.
                 self.state.set_group_timer(queue, group, -1)
+
         timers += self.state.timers
         self.state.timers.clear()
         heapify(timers)
         return timers
 
     def next_due_ms(self) -> int:
-        """Return the time at which `due` will next have something to propose."""
+        """Return the time at which `due_commands` will next have something to propose."""
         if self.state.unswept or self.state.unswept_tables or self.state.parent_ends or self.state.values.to_check:
             return self.resume_ms
-        # A new primary must sleep until its first commit, after which `due` is called and starts the rates.
+        # A new primary must sleep until its first commit, after which `due_commands` is called and starts the rates.
         if child_care.has_work(self.state) and self.rates.since_ms is not None:
             return self.resume_ms
+
         due_ms = 0 if self.state.unmeasured else self.next_timer_ms()
         for other_ms in (self._sessions_ms, self._scan.due_ms, self._sizes.due_ms):
             if other_ms < due_ms:
@@ -155,20 +159,20 @@ class Housekeeping:
         """Recreate the timers after the state was rebuilt."""
         if self.state.timers:
             self._take_timers()
-        kept = [timer for timer in self._timers if timer.lease != GROUP_TIMER]
+        lease_timers = [timer for timer in self._timers if timer.lease != GROUP_TIMER]
         # Keep existing lease timers: a lease from before this primary may have been given extra time.
-        known = {timer.lease for timer in kept}
-        self._timers = kept + [timer for timer in self._all_timers(0) if timer.lease not in known]
+        lease_ids = {timer.lease for timer in lease_timers}
+        self._timers = lease_timers + [timer for timer in self._all_timers(0) if timer.lease not in lease_ids]
         heapify(self._timers)
 
-    def failed(self, command: Command, now_ms: int, why: str) -> None:
+    def failed(self, command: Command, now_ms: int, reason: str) -> None:
         """Record that a command failed because of a bug.
 
         It is not proposed for a while, so that other commands can proceed.
         """
         self._failed[command] = now_ms + FAILED_MS
         if isinstance(command, cmd.FireSchedule):
-            self.schedule_runner.broken[command.name] = why
+            self.schedule_runner.broken[command.name] = reason
 
     def is_failed(self, command: Command, now_ms: int) -> bool:
         """Return whether this command failed within the last minute.
@@ -181,11 +185,11 @@ class Housekeeping:
         return True
 
     def _try_failed_again(self, now_ms: int) -> None:
-        waiting = {command: again_ms for command, again_ms in self._failed.items() if now_ms < again_ms}
-        if len(waiting) < len(self._failed):
+        still_blocked = {command: retry_ms for command, retry_ms in self._failed.items() if now_ms < retry_ms}
+        if len(still_blocked) < len(self._failed):
             # Recreate the timers that triggered the failed commands, because each timer fires only once.
             self.renew_timers()
-        self._failed = waiting
+        self._failed = still_blocked
 
     def due(self, now_ms: int, session_timeout_ms: int, spare_bytes: Callable[[], int]) -> Iterator[Command]:
         """Yield the commands that are due. The caller must apply each command before taking the next one."""
@@ -196,10 +200,12 @@ class Housekeeping:
         if now_ms - self._last_due_ms >= PAUSE_MS:
             self._forgive_pause(now_ms, now_ms - self._last_due_ms)
         self._last_due_ms = now_ms
+
         if self.state.timers:
             self._take_timers()
         if now_ms >= self._grace_ms and self._timers and self._timers[0].due_ms <= now_ms:
             yield from self._due_timers(now_ms)
+
         if self.state.unswept:
             for queue_id in list(islice(self.state.unswept, SWEEPS_MAX)):
                 yield cmd.Sweep(queue_id)
@@ -211,11 +217,13 @@ class Housekeeping:
             yield from self._sizes.of_limited(bool(spare_bytes()))
         if self.state.values.unheld:
             yield from self._values.due(now_ms)
+
         if self.state.schedules.by_name and now_ms >= self._schedules_ms:
             if self.schedule_runner.next_due_ms() <= now_ms and not spare_bytes():
                 self._schedules_ms = now_ms + RESUME_MS  # The schedules treat this time like an outage of the broker.
             else:
                 yield from self.schedule_runner.due(now_ms)
+
         if now_ms < self._grace_ms:
             return
         if self.away:
@@ -228,6 +236,7 @@ class Housekeeping:
             is_behind = yield from self._end_silent(now_ms - session_timeout_ms)
             is_behind = (yield from self._expire_rows(now_ms)) or is_behind
             self._sessions_ms = now_ms if is_behind else now_ms + SESSIONS_MS
+
         if now_ms >= self._sizes.due_ms:
             yield from self._sizes.of_others(now_ms, bool(spare_bytes()))
         if now_ms >= self._scan.due_ms:
@@ -238,9 +247,9 @@ class Housekeeping:
         return [self._lose_pool(id) for id in self._earlier_pools if id in self.state.pools.open]
 
     def _lose_pool(self, session_id: int) -> Command:
-        heard_ms = self.last_request_ms[session_id]
+        request_ms = self.last_request_ms[session_id]
         # A pool that has not reached this primary at all disappeared some time before.
-        return cmd.LosePool(session_id, self._took_over[1] if heard_ms == self._took_over[0] else heard_ms)
+        return cmd.LosePool(session_id, self._took_over[1] if request_ms == self._took_over[0] else request_ms)
 
     def _end_silent(self, since_ms: int) -> Generator[Command, None, bool]:
         """Yield commands that end sessions which have been silent since `since_ms`.
@@ -248,30 +257,30 @@ class Housekeeping:
         Returns whether there may be more.
         """
         silent = (id for id, request_ms in self.last_request_ms.items() if request_ms <= since_ms)
-        some = list(islice(silent, SILENT_MAX))
+        session_ids = list(islice(silent, SILENT_MAX))
         changes_max = self.state.changes + CHANGES_MAX
-        for session_id in some:
+        for session_id in session_ids:
             if self.state.changes > changes_max:
                 return True
             yield cmd.EndSession(session_id, True)
-        return len(some) == SILENT_MAX
+        return len(session_ids) == SILENT_MAX
 
     def _expire_rows(self, now_ms: int) -> Generator[Command, None, bool]:
         """Yield commands that delete expired rows from a limited number of tables. Return whether there may be more."""
-        due = list(
+        due_tables = list(
             islice((table for table in self.state.tables.values() if table.due_ms <= now_ms), SCANNED_TABLES_MAX)
         )
-        found = ((table.id, table.overdue(now_ms)) for table in due)
-        expired = list(islice((cmd.ExpireRows(id, keys) for id, keys in found if keys), TABLES_MAX))
+        overdue_keys = ((table.id, table.overdue(now_ms)) for table in due_tables)
+        expired = list(islice((cmd.ExpireRows(id, keys) for id, keys in overdue_keys if keys), TABLES_MAX))
         yield from expired
-        is_behind = len(due) == SCANNED_TABLES_MAX or len(expired) == TABLES_MAX
+        is_behind = len(due_tables) == SCANNED_TABLES_MAX or len(expired) == TABLES_MAX
         return is_behind or any(len(command.keys) == EXPIRED_ROWS_MAX for command in expired)
 
     def _end_leases(self, now_ms: int) -> Iterator[Command]:
         """Yield commands that end the leases of clients that did not reconnect in time."""
-        gone = (id for id, until_ms in self.away.items() if until_ms <= now_ms)
+        overdue = (id for id, until_ms in self.away.items() if until_ms <= now_ms)
         changes_max = self.state.changes + CHANGES_MAX
-        for session_id in list(islice(gone, SILENT_MAX)):
+        for session_id in list(islice(overdue, SILENT_MAX)):
             if self.state.changes > changes_max:
                 return
             del self.away[session_id]
@@ -283,8 +292,8 @@ class Housekeeping:
 
     def await_clients(self, until_ms: int) -> None:
         """Give disconnected clients until `until_ms` to return, because their hello may still be unread."""
-        for session_id, its_ms in self.away.items():
-            self.away[session_id] = max(until_ms, its_ms)
+        for session_id, deadline_ms in self.away.items():
+            self.away[session_id] = max(until_ms, deadline_ms)
 
     def _forgive_pause(self, now_ms: int, pause_ms: int) -> None:
         """Extend session timeouts after this process was stalled and could not read client requests."""
@@ -316,6 +325,7 @@ class Housekeeping:
             if timer.lease <= 0:
                 yield from self._due_group(timer, now_ms)
                 continue
+
             ends_ms = self.state.lease_end_ms(timer.lease)
             if ends_ms is not None and ends_ms <= now_ms:
                 expired += 1
@@ -335,13 +345,14 @@ class Housekeeping:
             if group.pending.next_expired(now_ms) is not None:
                 group.timer_ms = now_ms + 1
                 self.state.timers.append(Timer(now_ms + 1, GROUP_TIMER, queue.name, group.name))
+
         self.state.wake_group(queue.name, group.name)
         self.state.set_group_timer(queue, group, now_ms)
         self._take_timers()
 
     def _take_timers(self) -> None:
         """Move the timers that recent commands have set into the heap."""
-        new = self.state.timers
+        new_timers = self.state.timers
         self.state.timers = []
         if len(self._timers) > self._timers_max:
             # Most timers in the heap are obsolete by now: their leases were acked or extended, or their groups have an
@@ -349,17 +360,18 @@ class Housekeeping:
             self._timers = self._needed(self._timers)
             heapify(self._timers)
             self._timers_max = max(TIMERS_MAX, 2 * len(self._timers))
-        for timer in new:
+
+        for timer in new_timers:
             if self._is_valid(timer):
                 heappush(self._timers, timer)
 
     def _needed(self, timers: list[Timer]) -> list[Timer]:
         """Return the valid timers, keeping only the earliest timer of a lease that was extended many times."""
-        first: dict[int | Timer, Timer] = {}
+        earliest: dict[int | Timer, Timer] = {}
         for timer in filter(self._is_valid, timers):
             key = timer.lease if timer.lease > 0 else timer
-            first[key] = min(timer, first.get(key, timer))
-        return [*first.values()]
+            earliest[key] = min(timer, earliest.get(key, timer))
+        return [*earliest.values()]
 
     def _is_valid(self, timer: Timer) -> bool:
         """Return whether the timer still has something to do when it fires."""
@@ -414,7 +426,8 @@ class RetentionScan:
             self._start_ms = now_ms
             self._rates.forget_deleted()
             self._left = self.state.queues.ids()[::-1]
-            self._passed = {id: passed for id, passed in self._passed.items() if id in self.state.queues.loaded}
+            self._passed = {id: retained for id, retained in self._passed.items() if id in self.state.queues.loaded}
+
         behind: list[int] = []
         scanned = 0
         while self._left and scanned < SCANNED_MAX and len(behind) < BEHIND_MAX:
@@ -427,6 +440,7 @@ class RetentionScan:
                 self._rates.look(queue, now_ms)
                 is_behind = yield from self._retention_of(queue, now_ms)
                 behind += [queue.id] if is_behind else []
+
         # Queues with more to delete are visited again last, so that a queue that never catches up cannot block the
         # other queues.
         self._left = behind + self._left
@@ -447,6 +461,7 @@ class RetentionScan:
             if excess.before > queue.trimmed:
                 yield cmd.TrimTopic(queue.name, excess.before)
             return excess.more
+
         # Forget the arrays first, so that their outcomes can usually be forgotten in bulk.
         is_behind = bool(queue.arrays.count or queue.arrays.purged) and (yield from self._arrays_of(queue))
         if queue.id in self._passed:
@@ -467,11 +482,12 @@ class RetentionScan:
         expired = {id: arrays[id].jobs for id in arrays.ended_by(until_ms, ARRAYS_MAX)[0]}
         if not expired and not arrays.purged:
             return False
+
         yield cmd.ForgetArrays(queue.id, tuple(expired))
         is_behind = bool(arrays.purged) or len(expired) == ARRAYS_MAX
         for id, jobs in expired.items():
-            if (rest := arrays.get(id)) is not None:
-                jobs = jobs[: len(jobs) - len(rest.jobs) + 1]
+            if (remainder := arrays.get(id)) is not None:
+                jobs = jobs[: len(jobs) - len(remainder.jobs) + 1]
                 is_behind = True
             if queue.id in self._passed:
                 for first, end in jobs:
@@ -480,43 +496,55 @@ class RetentionScan:
 
     def _outcomes_of(self, queue: Queue) -> Generator[Command, None, bool]:
         """Yield commands that forget the outcomes that have newly expired, and return whether there may be more."""
-        passed = self._passed.get(queue.id) or Passed(self._start_ms + REVIEW_MS)
+        retained = self._passed.get(queue.id) or Passed(self._start_ms + REVIEW_MS)
         expired: list[Outcome] = []
-        last = passed.index
+        last_index = retained.index
         steps = 0
-        for step_index, step in islice(queue.outcomes.after(passed.index), STEPS_MAX):
+
+        for step_index, step in islice(queue.outcomes.after(retained.index), STEPS_MAX):
             # Imported outcomes share a log entry but can have different finish times.
             ended_ms = max([outcome.stamp_ms for outcome in step], default=0)
             if ended_ms + queue.options.result_ttl_ms > self._parents.since_ms:
                 break
-            last = step_index
+            last_index = step_index
             steps = steps + 1
             expired += step
+
         if not steps:
             return False
-        over = self._unneeded(queue, expired, passed)
-        if not passed.index and over.total == sum([outcome.count for outcome in expired]):
-            yield cmd.ForgetOutcomes(queue.name, last)
+        unneeded = self._unneeded(queue, expired, retained)
+        if not retained.index and unneeded.total == sum([outcome.count for outcome in expired]):
+            yield cmd.ForgetOutcomes(queue.name, last_index)
             return steps == STEPS_MAX
-        if (yield from self._forget(queue, over)):
+
+        if (yield from self._forget(queue, unneeded)):
             return True
-        passed.index = last
-        self._passed[queue.id] = passed
+        retained.index = last_index
+        self._passed[queue.id] = retained
         return steps == STEPS_MAX
 
-    def _review(self, queue: Queue, passed: Passed) -> Generator[Command, None, bool]:
+    def _review(self, queue: Queue, retained: Passed) -> Generator[Command, None, bool]:
         """Yield commands that forget outcomes which were kept beyond their TTL. Return whether there may be more."""
-        if next(queue.outcomes.steps_after(0), (NEVER_MS,))[0] > passed.index:
+        if next(queue.outcomes.steps_after(0), (NEVER_MS,))[0] > retained.index:
             del self._passed[queue.id]
             return False
-        if not passed.again and self._start_ms >= passed.review_ms:
-            passed.again, passed.needed, passed.review_ms = passed.needed, RangeSet(), self._start_ms + REVIEW_MS
-        if not (ranges := [*islice(passed.again, STEPS_MAX)]):
+        if not retained.again and self._start_ms >= retained.review_ms:
+            retained.again, retained.needed, retained.review_ms = (
+                retained.needed,
+                RangeSet(),
+                self._start_ms + REVIEW_MS,
+            )
+        if not (ranges := [*islice(retained.again, STEPS_MAX)]):
             return False
-        some = [*islice((outcome for jobs in ranges for outcome in queue.outcomes.between(*jobs)), STEPS_MAX)]
-        over = self._unneeded(queue, [outcome for outcome in some if outcome.entry_index <= passed.index], passed)
-        if not (yield from self._forget(queue, over)):
-            passed.again.cut_below(some[-1].first + some[-1].count if len(some) == STEPS_MAX else ranges[-1][1])
+
+        outcomes = [*islice((outcome for jobs in ranges for outcome in queue.outcomes.between(*jobs)), STEPS_MAX)]
+        unneeded = self._unneeded(
+            queue, [outcome for outcome in outcomes if outcome.entry_index <= retained.index], retained
+        )
+        if not (yield from self._forget(queue, unneeded)):
+            retained.again.cut_below(
+                outcomes[-1].first + outcomes[-1].count if len(outcomes) == STEPS_MAX else ranges[-1][1]
+            )
         return True
 
     def _forget(self, queue: Queue, jobs: RangeSet) -> Generator[Command, None, bool]:
@@ -525,32 +553,37 @@ class RetentionScan:
             yield cmd.ForgetJobs(queue.name, first, end - first)
         return len(jobs) > RANGES_MAX
 
-    def _unneeded(self, queue: Queue, outcomes: list[Outcome], passed: Passed) -> RangeSet:
-        """Return the jobs whose outcomes can be forgotten, and note in `passed` which jobs need another review."""
-        over = RangeSet()
+    def _unneeded(self, queue: Queue, outcomes: list[Outcome], retained: Passed) -> RangeSet:
+        """Return the jobs whose outcomes can be forgotten, and note in `retained` which jobs need another review."""
+        unneeded = RangeSet()
         for outcome in outcomes:
             # The TTL may have been raised since the scan passed this outcome.
             is_expired = outcome.stamp_ms + queue.options.result_ttl_ms <= self._parents.since_ms
             for first, end, arrays in queue.arrays.along(outcome.first, outcome.first + outcome.count):
                 if not arrays:
                     if is_expired:
-                        for free in self._not_needed(queue, outcome.part(first, end)):
-                            over.add(*free)
-                    for needed in over.gaps(first, end):
-                        passed.needed.include(*needed)
-        return over
+                        for free_range in self._not_needed(queue, outcome.part(first, end)):
+                            unneeded.add(*free_range)
+                    for needed_range in unneeded.gaps(first, end):
+                        retained.needed.include(*needed_range)
+        return unneeded
 
     def _not_needed(self, queue: Queue, outcome: Outcome) -> Iterator[tuple[int, int]]:
         """Yield the ranges of jobs in `outcome` that neither a dependent job nor a dead letter still needs."""
         first = outcome.first
         end = outcome.first + outcome.count
         parents = self._parents.ranges.get(queue.name)
-        free = self.state.children.needed(queue, first, end).gaps(first, end)
+        free_ranges = self.state.children.needed(queue, first, end).gaps(first, end)
         if parents is not None:
-            free = (part for jobs in free for part in parents.gaps(*jobs))
+            free_ranges = (part for jobs in free_ranges for part in parents.gaps(*jobs))
+
         if outcome.status != JobStatus.DEAD or outcome.dead_offset < 0:
-            yield from free
+            yield from free_ranges
             return
-        by = outcome.dead_offset - first
-        offsets = (at for start, stop in free for at in range(start, stop))
-        yield from ((at, at + 1) for at in offsets if not is_letter_there(self.state, queue, at, at + by))
+        dead_shift = outcome.dead_offset - first
+        offsets = (offset for start, stop in free_ranges for offset in range(start, stop))
+        yield from (
+            (offset, offset + 1)
+            for offset in offsets
+            if not is_letter_there(self.state, queue, offset, offset + dead_shift)
+        )

@@ -42,33 +42,34 @@ class InternalErrors:
         self.unlogged: list[Unexpected] = []
         self.fatal: tuple[type[Exception], ...] = (*fatal, SafetyViolation, StateLost)
 
-    def error_of(self, error: Exception, doing: str) -> PenstockError:
+    def error_of(self, error: Exception, activity: str) -> PenstockError:
         """Convert an exception into the error that is sent to the client. A fatal exception is re-raised."""
         if isinstance(error, PenstockError):
             return error
         if isinstance(error, self.fatal):
             raise error
+
         id = id_of(error)
         kind = type(error).__name__
         self.count += 1
-        self.unlogged.append(Unexpected(id, doing, error))
+        self.unlogged.append(Unexpected(id, activity, error))
         return InternalError(
-            f"the broker has a bug: {kind} while it handled {doing}, error id {id}",
+            f"the broker has a bug: {kind} while it handled {activity}, error id {id}",
             f"nothing was changed; the log of the broker has more under the id {id}, please report it",
         )
 
     def take(self) -> list[Unexpected]:
         """Return the exceptions that have not been logged yet, and clear the list."""
-        taken = self.unlogged
+        errors = self.unlogged
         self.unlogged = []
-        return taken
+        return errors
 
 
 def id_of(error: Exception) -> str:
     """Return an id of eight hexadecimal digits, computed from the exception's type and traceback."""
-    places = [type(error).__name__]
+    locations = [type(error).__name__]
     trace: TracebackType | None = error.__traceback__
     while trace is not None:
-        places.append(f"{trace.tb_frame.f_code.co_name}:{trace.tb_lineno}")
+        locations.append(f"{trace.tb_frame.f_code.co_name}:{trace.tb_lineno}")
         trace = trace.tb_next
-    return f"{crc32(' '.join(places).encode()):08x}"
+    return f"{crc32(' '.join(locations).encode()):08x}"

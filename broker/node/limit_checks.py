@@ -43,25 +43,26 @@ def check_waiting(waiting: WaitQueues, waiter: Waiter, limits: Limits, caller: C
 
     `caller` is None if there are no users.
     """
-    of_session = waiting.count(waiter.session)
-    of_user = waiting.of_users[waiter.user]
-    limit_of_user = max(1, limits.parked_total * limits.user_share // 100)
-    if of_session >= limits.parked:
-        count = f"this session has {of_session}"
+    session_count = waiting.count(waiter.session)
+    user_count = waiting.of_users[waiter.user]
+    user_limit = max(1, limits.parked_total * limits.user_share // 100)
+    if session_count >= limits.parked:
+        count_text = f"this session has {session_count}"
         limit = limits.parked
         setting = "parked"
-    elif caller is not None and caller.user != NODE_USER and of_user >= limit_of_user:
-        count = f"{caller.name} has {of_user}"
-        limit = limit_of_user
+    elif caller is not None and caller.user != NODE_USER and user_count >= user_limit:
+        count_text = f"{caller.name} has {user_count}"
+        limit = user_limit
         setting = "user_share"
     elif len(waiting) >= limits.parked_total:
-        count = f"all sessions have {len(waiting)}"
+        count_text = f"all sessions have {len(waiting)}"
         limit = limits.parked_total
         setting = "parked_total"
     else:
         return
+
     raise LimitReached(
-        f"{count} waiting requests, and the limit is {limit}",
+        f"{count_text} waiting requests, and the limit is {limit}",
         f"wait for their answers first, or raise [limits] {setting}",
         retryable=True,
     )
@@ -75,25 +76,25 @@ class Owned(Protocol):
 def _check_user(
     state: State,
     caller: Caller,
-    present: Collection[Owned],
+    existing: Collection[Owned],
     limits: Limits,
-    what: str,
+    kind: str,
     remedy: str,
     retryable: bool = False,
 ) -> None:
     """Raise LimitReached if the caller already has the most sessions, queues or schedules that one user may have.
 
-    `what` says which of the three to check, and `present` holds the existing ones of all users.
+    `kind` says which of the three to check, and `existing` holds the existing ones of all users.
     """
     if caller.user == NODE_USER:
         return
-    state.work += len(present) >> 4
-    count = sum([item.user == caller.user for item in present])
-    limit = getattr(limits, f"user_{what}")
+    state.work += len(existing) >> 4
+    count = sum([item.user == caller.user for item in existing])
+    limit = getattr(limits, f"user_{kind}")
     if count >= limit:
         raise LimitReached(
-            f"{caller.name} has {count} {what}, and the limit is {limit} for each user",
-            f"{remedy}, or ask the broker's operator to raise [limits] user_{what}",
+            f"{caller.name} has {count} {kind}, and the limit is {limit} for each user",
+            f"{remedy}, or ask the broker's operator to raise [limits] user_{kind}",
             retryable,
         )
 
@@ -139,16 +140,16 @@ def _check_groups(state: State, command: cmd.CreateGroup, limits: Limits, caller
 
 
 def _check_schedules(state: State, command: cmd.AddSchedule, limits: Limits, caller: Caller | None) -> None:
-    present = state.schedules.by_name
-    if command.name in present:
+    schedules = state.schedules.by_name
+    if command.name in schedules:
         return
-    if len(present) >= limits.schedules:
+    if len(schedules) >= limits.schedules:
         raise LimitReached(
-            f"there are {len(present)} schedules, and the limit is {limits.schedules}",
+            f"there are {len(schedules)} schedules, and the limit is {limits.schedules}",
             "remove some that are not used, or raise [limits] schedules",
         )
     if caller is not None and not caller.is_admin:
-        _check_user(state, caller, present.values(), limits, "schedules", "remove some that are not used")
+        _check_user(state, caller, schedules.values(), limits, "schedules", "remove some that are not used")
 
 
 # Maps each command that creates something to a function that raises LimitReached if the limit is reached.

@@ -6,7 +6,7 @@ clock shows.
 
 After the whole cluster restarts, only the wall clock can tell how long it was down. The wall clock may be wrong by
 years, and advancing log time cannot be undone, because messages would have expired. So the downtime counts as at most
-AWAY_MAX_MS.
+DOWNTIME_MAX_MS.
 """
 
 from __future__ import annotations
@@ -40,10 +40,10 @@ class LogTime:
 
         An empty log starts at the wall-clock time.
         """
-        away_ms = wall_ms - state.clock.at(state.stamp_ms)
+        downtime_ms = wall_ms - state.clock.at(state.stamp_ms)
         if state.stamp_ms:
-            away_ms = max(0, min(away_ms, AWAY_MAX_MS))
-        self.ahead_ms = state.stamp_ms + away_ms - now_ms
+            downtime_ms = max(0, min(downtime_ms, AWAY_MAX_MS))
+        self.ahead_ms = state.stamp_ms + downtime_ms - now_ms
 
     def begin(self, state: State, now_ms: int, wall_ms: int) -> None:
         """Set the offset between this node's clock and log time when the node has become the primary.

@@ -56,22 +56,22 @@ class NeededBodies:
 
     def _of_queue(self, key: bytes) -> Released:
         """Return what the queue has released whose id is at the start of `key`."""
-        if (owner := key[:4]) not in self._queues:
+        if (queue_prefix := key[:4]) not in self._queues:
             if len(self._queues) >= QUEUES_MAX:
                 self._queues.clear()
-            self._queues[owner] = _released(self._disk.row("state", key_of(int.from_bytes(owner, "big"))))
-        return self._queues[owner]
+            self._queues[queue_prefix] = _released(self._disk.row("state", key_of(int.from_bytes(queue_prefix, "big"))))
+        return self._queues[queue_prefix]
 
     def outcomes(self, key: bytes) -> dict[int, list[Outcome]]:
         """Return the outcomes of a step by the log entries to which they refer. A deleted step has none."""
         if self._step[0] != key:
-            found: dict[int, list[Outcome]] = {}
+            by_entry: dict[int, list[Outcome]] = {}
             if (raw := self._disk.row(STEPS.table, key)) is not None:
                 for outcome in STEPS.unpack(raw).values():
-                    found.setdefault(outcome.entry_index, []).append(outcome)
+                    by_entry.setdefault(outcome.entry_index, []).append(outcome)
                     if outcome.message is not None and outcome.message[0] != outcome.entry_index:
-                        found.setdefault(outcome.message[0], []).append(outcome)
-            self._step = key, found
+                        by_entry.setdefault(outcome.message[0], []).append(outcome)
+            self._step = key, by_entry
         return self._step[1]
 
     def held_by(self, holder: Holder, index: int) -> tuple[int, list[tuple[int, int]]]:
@@ -79,26 +79,28 @@ class NeededBodies:
         table, key = holder
         if table == STEPS.table:
             return self._held_by_step(key, index)
+
         if (raw := self._disk.row(table, key)) is None or (extent := EXTENTS.unpack(raw)).entry_index != index:
             return 0, []
         (floor, ended, _) = self._of_queue(key)
-        by = extent.start - extent.first
-        return 1, [(first + by, end + by) for first, end in ended.gaps(max(floor, extent.first), extent.end)]
+        shift = extent.start - extent.first
+        return 1, [(first + shift, end + shift) for first, end in ended.gaps(max(floor, extent.first), extent.end)]
 
     def _held_by_step(self, key: bytes, index: int) -> tuple[int, list[tuple[int, int]]]:
         outcomes = self.outcomes(key).get(index, [])
-        own = int.from_bytes(key[4:], "big")
-        forgotten = RangeSet(self._of_queue(key).forgotten.get(own, ()))
-        references = int(own == index and bool(outcomes))
+        step_index = int.from_bytes(key[4:], "big")
+        forgotten = RangeSet(self._of_queue(key).forgotten.get(step_index, ()))
+        references = int(step_index == index and bool(outcomes))
+
         needed = []
         for outcome in outcomes:
-            at = outcome.first
-            kept = [(first - at, end - at) for first, end in forgotten.gaps(at, at + outcome.count)]
+            base = outcome.first
+            retained = [(first - base, end - base) for first, end in forgotten.gaps(base, base + outcome.count)]
             if outcome.message is not None and outcome.message[0] == index:
                 references += 1
-                needed += [(outcome.message[1] + first, outcome.message[1] + end) for first, end in kept]
-            if own == index and outcome.start >= 0 and kept:
-                results = kept if outcome.each else [(0, 1)]
+                needed += [(outcome.message[1] + first, outcome.message[1] + end) for first, end in retained]
+            if step_index == index and outcome.start >= 0 and retained:
+                results = retained if outcome.each else [(0, 1)]
                 needed += [(outcome.start + first, outcome.start + end) for first, end in results]
         return references, needed
 
@@ -107,35 +109,42 @@ class NeededBodies:
 
         The key comes with its extent, or with None for a step. None alone marks a point where the caller can pause.
         """
-        owner = queue_key[-4:]
-        before = _released(row_before)
-        now = self._of_queue(owner)
-        for index, ranges in now.forgotten.items():
-            if before.forgotten.get(index) != ranges:
-                yield owner + number(index), None
-        seen = 0  # The extents below this offset have been yielded.
-        for first, end in _newly_ended(before, now):
+        queue_prefix = queue_key[-4:]
+        old_released = _released(row_before)
+        new_released = self._of_queue(queue_prefix)
+
+        for index, ranges in new_released.forgotten.items():
+            if old_released.forgotten.get(index) != ranges:
+                yield queue_prefix + number(index), None
+
+        yielded_end = 0  # The extents below this offset have been yielded.
+        for first, end in _newly_ended(old_released, new_released):
             yield None
-            if (first := max(first, seen)) >= end:
+            if (first := max(first, yielded_end)) >= end:
                 continue
-            for key, raw in self.read(EXTENTS.table, owner, owner + number(end), is_reverse=True, limit=1):
+            for key, raw in self.read(
+                EXTENTS.table, queue_prefix, queue_prefix + number(end), is_reverse=True, limit=1
+            ):
                 if (extent := EXTENTS.unpack(raw)).end > first:
-                    seen = max(seen, extent.end)
+                    yielded_end = max(yielded_end, extent.end)
                     yield key, extent
                 if extent.first <= first:
                     break
 
 
-def _newly_ended(before: Released, now: Released) -> Iterator[tuple[int, int]]:
+def _newly_ended(old_released: Released, new_released: Released) -> Iterator[tuple[int, int]]:
     """Yield the ranges of messages that have finished in between. Below the floor, only the last extent can be left."""
-    if now.floor > before.floor:
-        yield now.floor - 1, now.floor
-    old_starts, old_ends, starts, ends = (array("q", raw) for raw in (*before.ended.pack(), *now.ended.pack()))
-    for at in range(0, len(starts), COMPARED):
-        new = slice(at, at + COMPARED)
-        old = slice(place := bisect_left(old_starts, starts[at]), place + COMPARED)
-        if starts[new] != old_starts[old] or ends[new] != old_ends[old]:
-            known = {*zip(old_starts[old], old_ends[old], strict=True)}
-            for ended in zip(starts[new], ends[new], strict=True):
-                if ended not in known:
-                    yield from before.ended.gaps(*ended)
+    if new_released.floor > old_released.floor:
+        yield new_released.floor - 1, new_released.floor
+
+    old_starts, old_ends, starts, ends = (
+        array("q", raw) for raw in (*old_released.ended.pack(), *new_released.ended.pack())
+    )
+    for index in range(0, len(starts), COMPARED):
+        new_slice = slice(index, index + COMPARED)
+        old_slice = slice(old_index := bisect_left(old_starts, starts[index]), old_index + COMPARED)
+        if starts[new_slice] != old_starts[old_slice] or ends[new_slice] != old_ends[old_slice]:
+            old_ranges = {*zip(old_starts[old_slice], old_ends[old_slice], strict=True)}
+            for ended_range in zip(starts[new_slice], ends[new_slice], strict=True):
+                if ended_range not in old_ranges:
+                    yield from old_released.ended.gaps(*ended_range)

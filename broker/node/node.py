@@ -107,12 +107,12 @@ class Node:
         disk: Disk,
         random: Random,
         limits: Limits,
-        around: Surroundings,
+        surroundings: Surroundings,
         now_ms: int,
         calendar: Calendar | None = None,
         counters: Counters | None = None,
     ) -> None:
-        self.around = around
+        self.around = surroundings
         self.raft = raft
         self.random = random
         self.calendar = calendar or Calendar()
@@ -120,6 +120,7 @@ class Node:
         self.wall_ahead_ms = 0  # How far the wall clock is ahead of `now_ms`.
         self._log_time = LogTime()
         self.checkpoint_policy = CheckpointPolicy(raft.log, state_machine.state.applied, now_ms)
+
         self.floor_max = 1 << 62  # Log entries above this index are kept for a node that is receiving a snapshot.
         self.outbox = Outbox()
         self.overlap = FlushOverlap(raft)
@@ -139,6 +140,7 @@ class Node:
         # Pairs of (index of a log entry that this node cannot apply, node that was asked to become the primary and try
         # it).
         self._tried: set[tuple[int, int]] = set()
+
         self.errors = InternalErrors(disk.fatal)
         self.job_figures = JobFigures()
         self._make_parts(state_machine, disk, limits, now_ms, AccessTable())
@@ -148,19 +150,21 @@ class Node:
         self, state_machine: StateMachine, disk: Disk, limits: Limits, now_ms: int, access: AccessTable
     ) -> None:
         """Create the components that depend on the state machine. `access` is passed to `RequestHandler`."""
-        around = self.around
+        surroundings = self.around
         state_machine.state.job_figures = self.job_figures
         self.job_figures.after = self.raft.log.last
         log_ms = now_ms + self._log_time.ahead_ms
+
         applier = Applier(state_machine, self.raft, disk, self.errors, self._with_configured)
-        self.context = TurnContext(applier, self.raft, disk, limits, around, self.counters, self.errors, log_ms)
+        self.context = TurnContext(applier, self.raft, disk, limits, surroundings, self.counters, self.errors, log_ms)
         schedule_runner = ScheduleRunner(state_machine.state, self.calendar, limits.schedule_rate)
         self.housekeeping = Housekeeping(state_machine.state, schedule_runner, log_ms)
+
         connections = ClientConnections(
-            self.context, self.housekeeping, self.random, around.about, around.keys, around.node_keys
+            self.context, self.housekeeping, self.random, surroundings.about, surroundings.keys, surroundings.node_keys
         )
         self.blocking = BlockingRequests(
-            self.context, _bounds(limits, state_machine), self.event_buffer, around.paused, connections.caller
+            self.context, _bounds(limits, state_machine), self.event_buffer, surroundings.paused, connections.caller
         )
         self.about_node = AboutNode(
             self.context, connections, self.blocking, self.checkpoint_policy, lambda: self.thinning.is_busy
@@ -178,10 +182,10 @@ class Node:
         if not self.raft.log.last:
             logged = {}  # The log is still empty, so an address that was wrong at the first start can be corrected.
         members = self.raft.members_at(applied).everyone  # The configuration may list a node that has not joined yet.
-        listed = {node: address for node, address in self.around.addresses.items() if node in members}
+        configured = {node: address for node, address in self.around.addresses.items() if node in members}
         return {
-            node: address if address.key or node not in listed else address._replace(key=listed[node].key)
-            for node, address in (listed | logged).items()
+            node: address if address.key or node not in configured else address._replace(key=configured[node].key)
+            for node, address in (configured | logged).items()
         }
 
     def reset(self, state_machine: StateMachine, now_ms: int) -> None:
@@ -214,11 +218,11 @@ class Node:
         self.housekeeping.schedule_runner.rate = limits.schedule_rate
         self.blocking.bounds = _bounds(limits, self.context.state_machine)
 
-    def note_rooms(self, own_bytes: int, reported: Mapping[int, int]) -> None:
-        """Record the space left for new messages on this node (`own_bytes`) and on the connected nodes (`reported`)."""
+    def note_rooms(self, local_bytes: int, reported: Mapping[int, int]) -> None:
+        """Record the space left for new messages on this node (`local_bytes`) and on connected nodes (`reported`)."""
         self.context.cluster_room.reported = reported
         if not self._primary_term:  # A primary tracks its own free space as it publishes.
-            self.context.room_bytes = own_bytes
+            self.context.room_bytes = local_bytes
 
     @property
     def pauses_requests(self) -> bool:
@@ -265,12 +269,14 @@ class Node:
         """
         if has_flush_ended:
             self.overlap.count_flush()
+
         self.counters.turns += 1
         self.counters.heard += len(received)
         if self.housekeeping.away and (self._postponed or self.pauses_requests):
             until_ms = now_ms + self._log_time.ahead_ms + self.context.limits.reconnect_timeout_ms
             self.housekeeping.await_clients(until_ms)
         self._postponed = []
+
         for message in peer_messages:
             self.raft.step(message, now_ms)
             if message.sender == self.raft.primary:
@@ -279,6 +285,7 @@ class Node:
                     self._log_time.received(message.stamp_ms, now_ms)
         for node in broken:
             self.raft.disconnected(node, now_ms)
+
         # After this process was stalled, heartbeats may still be unread. Do not time out the primary until they are
         # read.
         if drained or self.raft.is_primary:
@@ -288,6 +295,7 @@ class Node:
         is_primary = self.raft.is_primary
         if is_primary:
             self.heard_primary_ms = now_ms
+
         self._begin_turn(now_ms)
         if self.checkpoint_policy.finished:
             self.about_node.answer_checkpoints()
@@ -308,6 +316,7 @@ class Node:
         if not self._primary_term and (self.raft.transferee or not self._become_primary(now_ms)):
             self._turn_as_replica(received, may_answer=False)
             return
+
         context = self.context
         raft = self.raft
         if self.requests.transfer_target and not raft.transferee:
@@ -317,6 +326,7 @@ class Node:
             self.requests.transfer_target = 0
         if raft.transferee:
             return
+
         may_propose = context.now_ms >= self.housekeeping.resume_ms
         offset_ms = context.wall_ms - context.now_ms
         if may_propose and not -CLOCK_STEP_MS <= offset_ms - context.state.clock.offset_ms <= CLOCK_STEP_MS:
@@ -331,12 +341,14 @@ class Node:
             self._add_first_user(self.first_user)
         if self.declared.term != self._primary_term and may_propose:
             self.declared.create_missing(context)
+
         if lost:
             self.blocking.release_undelivered(lost, context.last_deliveries)
         if received:
             self._postponed = handle_fairly(received, self.requests.handle, context, self.requests.connections.payer)
         if context.full and context.cluster_room.successor:
             self.requests.transfer_target = context.cluster_room.successor
+
         # No lease may expire before a new primary's first commit, because clients could not extend their leases while
         # there was no primary (rule 10).
         if raft.has_committed and not self._awaits_commit and may_propose:
@@ -345,6 +357,7 @@ class Node:
             except Exception as error:
                 self.errors.error_of(error, "housekeeping")
                 self.housekeeping.resume_ms = context.now_ms + RESUME_MS
+
         self.blocking.end_turn()
         if context.replies and raft.peers:
             # Confirm with a majority that this node is still the primary before replies to reads are sent.
@@ -395,13 +408,15 @@ class Node:
             # The state was just rebuilt from the log. Make a checkpoint soon, so that another rebuild has fewer entries
             # to replay.
             self.checkpoint_policy.is_overdue = True
+
         if self.raft.peers and (promotion := self._promotion(now_ms)) is not None:
             context.propose(0, 0, promotion)
-        due = self.housekeeping.due(context.now_ms, context.limits.session_timeout_ms, context.disk.spare_bytes)
+
+        commands = self.housekeeping.due(context.now_ms, context.limits.session_timeout_ms, context.disk.spare_bytes)
         if child_care.has_work(context.state):
-            due = chain(child_care.due(context), due)
+            commands = chain(child_care.due(context), commands)
         # The pools of a private broker end with it, and this run may be too short for their timeout.
-        for command in chain(self.housekeeping.earlier_pools(), due) if self.around.files else due:
+        for command in chain(self.housekeeping.earlier_pools(), commands) if self.around.files else commands:
             if self.housekeeping.is_failed(command, context.now_ms):
                 continue
             try:
@@ -435,6 +450,7 @@ class Node:
                     return False
                 given_up.append(applier.failed.index)
                 applier.give_up(applier.failed)
+
         self._log_time.begin(state, now_ms, now_ms + self.wall_ahead_ms)
         context = self.context
         self._make_parts(context.state_machine, context.disk, context.limits, now_ms, self.requests.access)
@@ -442,6 +458,7 @@ class Node:
         self._primary_term = self.raft.term
         state.term_ms = self.context.now_ms
         state.firsts_of_term = {}
+
         if given_up:
             self.context.propose(0, 0, cmd.SkipEntries(tuple(given_up)))
         return True
@@ -501,9 +518,10 @@ class Node:
         raft = self.raft
         log = self.raft.log
         policy = self.checkpoint_policy
-        most_ms = WAIT_MAX_MS
+        max_wait_ms = WAIT_MAX_MS
         if self.thinning.is_busy:
-            most_ms = min(most_ms, self.thinning.next_ms() - now_ms)
+            max_wait_ms = min(max_wait_ms, self.thinning.next_ms() - now_ms)
+
         if policy.finished or (policy.requested and not self._awaits_commit):
             return 0
         if not self._primary_term:
@@ -511,7 +529,8 @@ class Node:
             if failed is None and log.applied < log.commit:
                 return 0  # Committed entries are still waiting to be applied, so do not sleep.
             next_ms = raft.next_ms() if failed is None else min(raft.next_ms(), failed.retry_ms)
-            return max(0, min(next_ms - now_ms, most_ms))
+            return max(0, min(next_ms - now_ms, max_wait_ms))
+
         if self.requests.revoked and self.requests.revoked[0][0] <= log.commit:
             return 0  # Connections with revoked keys are ready to be closed, so do not sleep.
         if self._awaits_commit and self.context.state.applied <= log.commit:
@@ -520,10 +539,11 @@ class Node:
             return 0
         if self.blocking.has_more and self.outbox.held_bytes < REPLY_BYTES_MAX:
             return 0
+
         due_ms = self.housekeeping.next_due_ms()
         if (deadline_ms := self.blocking.waiting.next_deadline_ms()) is not None and deadline_ms < due_ms:
             due_ms = deadline_ms
-        return max(0, min(raft.next_ms() - now_ms, due_ms - self._log_time.ahead_ms - now_ms, most_ms))
+        return max(0, min(raft.next_ms() - now_ms, due_ms - self._log_time.ahead_ms - now_ms, max_wait_ms))
 
     def writes_durable(self) -> list[Message]:
         """Record that the last `turn` call's writes are on disk, and return the replies that can now be sent."""
@@ -538,13 +558,14 @@ class Node:
         self.blocking.close()
         return self._end_turn(now_ms, last=True)
 
-    def _end_turn(self, now_ms: int, deposed: bool = False, last: bool = False) -> Turn:
+    def _end_turn(self, now_ms: int, deposed: bool = False, is_last: bool = False) -> Turn:
         context = self.context
         raft = self.raft
         state = self.context.state
         if self._postponed:
             # Postponed requests will be counted when they are passed in again.
             self.counters.heard -= len(self._postponed)
+
         raft.stamp_ms = context.now_ms
         raft.newer_protocol = PROTOCOL if state.protocol < PROTOCOL else 0
         applier = context.applier
@@ -555,6 +576,7 @@ class Node:
             # the same time. Otherwise the next requests would wait for one after the other.
             raft.request_round()
         ready = raft.take_ready(now_ms, state.applied if self._primary_term or applier.failed else None)
+
         if not deposed:
             if ready.committed:
                 applier.apply(ready.committed, raft.log.commit, now_ms)
@@ -565,10 +587,12 @@ class Node:
             # Only a replica gets here. A primary has already reacted to the change of users when it applied the
             # command.
             self.requests.follow_access(is_primary=False)
+
         if context.payload.large:
             context.payload.expire(now_ms)
         thinned = self.thinning.step(context, ready.entries, now_ms) if self.thinning.is_busy else ()
-        taken = None if deposed else self._take_checkpoint(now_ms, last)
+        new_checkpoint = None if deposed else self._take_checkpoint(now_ms, is_last)
+
         replies = context.replies
         if self._primary_term and (raft.peers or self.outbox.held):
             self.outbox.put(raft.log.last, raft.round, replies, context.reply_bytes - self.outbox.held_bytes)
@@ -576,18 +600,19 @@ class Node:
             confirmed_index = min(raft.log.commit, raft.log.stable)
             replies = self.outbox.release(confirmed_index, raft.confirmed_round)
             replies += self._slow_commits.make_notices(self.around.listeners, now_ms)
-        writes = checkpoint.Writes(ready.truncate_from, ready.entries, ready.hard, taken, thinned)
+
+        writes = checkpoint.Writes(ready.truncate_from, ready.entries, ready.hard, new_checkpoint, thinned)
         turn = Turn(
             ready.broadcasts, writes, ready.messages, replies, context.greeted, self._postponed, ready.snapshot_targets,
             self.about_node.crash, deposed, self.requests.take_revoked() if self.requests.revoked else [],
             may_reply_first=bool(self._primary_term and raft.peers) and not raft.is_alone,
         )  # fmt: skip
-        needs_disk = last or turn.peer_messages or turn.snapshot_targets
+        needs_disk = is_last or turn.peer_messages or turn.snapshot_targets
         if turn.may_reply_first and not needs_disk:
             turn.writes, turn.may_flush_later = self.overlap.plan(writes)
         return turn
 
-    def _take_checkpoint(self, now_ms: int, last: bool) -> checkpoint.Checkpoint | None:
+    def _take_checkpoint(self, now_ms: int, is_last: bool) -> checkpoint.Checkpoint | None:
         """Make a checkpoint if one is due.
 
         Call this last in a loop iteration, because afterwards the state machine expects to find the checkpoint's rows
@@ -602,28 +627,31 @@ class Node:
             state.applied, state.rows.count, now_ms, limits.checkpoint_entries, limits.checkpoint_bytes,
             0 if context.full else context.room_bytes,
         )  # fmt: skip
-        if not (((is_due or last) and now_ms >= policy.retry_ms) or policy.requested):
+
+        if not (((is_due or is_last) and now_ms >= policy.retry_ms) or policy.requested):
             self._awaits_commit = False
             return None
         if state.applied > raft.log.commit:  # A checkpoint must not contain entries that may never be committed.
             self._awaits_commit = bool(self._primary_term)
             return None
+
         self._awaits_commit = False
         self.requests.overview.forget_old(context.now_ms)
         consensus = self._consensus()
         try:
-            taken = checkpoint.take(context.state_machine, consensus)
+            new_checkpoint = checkpoint.take(context.state_machine, consensus)
         # A failed checkpoint loses no data, because the log still has everything. The next start just takes longer.
         except Exception as exception:
             error = self.errors.error_of(exception, "a checkpoint")
-            for asked in policy.failed(now_ms):
-                context.refuse(asked.route, asked.sequence, error)
+            for request in policy.failed(now_ms):
+                context.refuse(request.route, request.sequence, error)
             context.applier.rebuild(state.applied, raft.log.commit)
             return None
+
         raft.log.raise_floor(consensus.floor)
-        policy.made(taken, raft.is_alone, self.floor_max, now_ms)
-        self.thinning.note_checkpoint(context, taken, now_ms)
-        return taken
+        policy.made(new_checkpoint, raft.is_alone, self.floor_max, now_ms)
+        self.thinning.note_checkpoint(context, new_checkpoint, now_ms)
+        return new_checkpoint
 
     def _consensus(self) -> checkpoint.Consensus:
         """Choose how far to delete the log, and return that index with the term and members for a restart."""
@@ -633,11 +661,12 @@ class Node:
         floor = self.checkpoint_policy.floor(applied, raft.is_alone, self.context.limits.retain_bytes)
         # Limit the number of deleted log entries, because deleting them must not delay the next heartbeat.
         floor = max(log.floor, min(floor, self.floor_max, log.floor + FLOOR_STEP))
+
         term = log.term_at(floor)
         assert term is not None, floor
-        until = [at for at in raft.member_history if at[0] <= floor]
-        above = [at for at in raft.member_history if floor < at[0] <= applied]
-        return checkpoint.Consensus(floor, term, until[-1:] + above)
+        up_to_floor = [change for change in raft.member_history if change[0] <= floor]
+        above_floor = [change for change in raft.member_history if floor < change[0] <= applied]
+        return checkpoint.Consensus(floor, term, up_to_floor[-1:] + above_floor)
 
     def _discard_primary_work(self) -> None:
         """Discard the wake-ups and timers that only a primary needs.

@@ -45,16 +45,16 @@ class Outbox:
 
     def release(self, commit: int, confirmed_round: int) -> list[Message]:
         """Remove and return the replies that can be sent."""
-        free: list[Message] = []
+        ready: list[Message] = []
         while self.held and self.held[0].index <= commit and self.held[0].round <= confirmed_round:
             released = self.held.popleft()
-            free += released.replies
+            ready += released.replies
             self.held_bytes -= released.size
-        return free
+        return ready
 
     def discard(self) -> list[Message]:
         """Remove and return all held replies after losing the primary role. They must not be sent to clients."""
-        lost = [message for held in self.held for message in held.replies]
+        discarded = [message for batch in self.held for message in batch.replies]
         self.held.clear()
         self.held_bytes = 0
-        return lost
+        return discarded

@@ -22,11 +22,12 @@ class PoolFailures:
 
     def add(self, args: Mapping[str, Any], caller: Caller | None, now_ms: int) -> None:
         # A pool that cannot import its tasks does not know its queues, so the right to pull from any queue is enough.
-        if caller and not any(PULL in caller.on(it.pattern) for it in (*caller.grants, *(caller.scope or ()))):
+        if caller and not any(PULL in caller.on(grant.pattern) for grant in (*caller.grants, *(caller.scope or ()))):
             hint = "a pool needs the right to pull"
             if caller.scope is not None:
                 hint += f", and {describe_scope(caller.scope)}"
             raise PermissionDenied(f"{caller.name} may not pull from any queue", hint)
+
         key = caller.user_name if caller else None, args["host"], args["tasks"]
         at_ms, count, _ = self._last.pop(key, (now_ms, 0, args))
         self._last[key] = now_ms, count + 1 if now_ms - at_ms < KEPT_MS else 1, args

@@ -16,8 +16,8 @@ def describe_for_pool(queue: Queue, pieces: Sequence[Piece]) -> dict[str, Any]:
     """Return the additional keys of a delivery to a pool."""
     # This key is sent even if it is empty, so that the pool can tell that the broker reports such jobs.
     hints: dict[str, Any] = {"once": [*_find_only_attempts(queue, pieces)]}
-    if last := [each for _, span in pieces if span.failures for each in _find_last_retries(queue, span)]:
-        hints["last"] = last
+    if last_retries := [retry for _, span in pieces if span.failures for retry in _find_last_retries(queue, span)]:
+        hints["last"] = last_retries
     if queue.options.fair_by is not None:
         hints["fair"] = True
     elif queue.has_properties:
@@ -29,12 +29,15 @@ def describe_for_pool(queue: Queue, pieces: Sequence[Piece]) -> dict[str, Any]:
 
 def _find_only_attempts(queue: Queue, pieces: Sequence[Piece]) -> Iterator[tuple[int, int]]:
     """Yield (first offset, count) for the jobs that have a single attempt."""
-    may_be_default = 1 in (queue.options.max_failures, *(it.get("max_failures") for it in queue.task_options.values()))
+    may_be_default = 1 in (
+        queue.options.max_failures,
+        *(options.get("max_failures") for options in queue.task_options.values()),
+    )
     for extent, span in pieces:
-        own = (extent.properties or {}).get("max_failures")
-        if own == 1 and not span.failures:
+        max_failures = (extent.properties or {}).get("max_failures")
+        if max_failures == 1 and not span.failures:
             yield span.first, span.end - span.first
-        elif own is None and may_be_default and not span.failures:
+        elif max_failures is None and may_be_default and not span.failures:
             yield from ((part.first, part.end - part.first) for part in find_last_attempts(queue, span))
 
 
@@ -43,4 +46,4 @@ def _find_last_retries(queue: Queue, span: Span) -> Iterator[tuple[int, int, boo
     for part in find_last_attempts(queue, span):
         for first, end, record in queue.job_records.along(part.first, part.end):
             failures = () if record is None else record.failures
-            yield first, end - first, any(each.reason.endswith(SHARED_CALL) for each in failures)
+            yield first, end - first, any(failure.reason.endswith(SHARED_CALL) for failure in failures)

@@ -23,7 +23,7 @@ class RateHistory:
     def __init__(self, state: State) -> None:
         self._state = state
         self.since_ms: int | None = None
-        self._totals: dict[int, tuple[int, int]] = {}  # The result of `Queue.totals` at the last look, by queue id.
+        self._totals: dict[int, tuple[int, int]] = {}  # The result of `Queue.totals` at the last sample, by queue id.
         self._minutes: dict[int, array[int]] = {}  # (minute, published, finished) for each active minute, flattened.
 
     def begin(self, now_ms: int) -> None:
@@ -37,26 +37,30 @@ class RateHistory:
             self._minutes.pop(id, None)
 
     def look(self, queue: Queue, now_ms: int) -> None:
-        """Add what has happened in a queue since the last look to the current minute."""
-        before = self._totals.get(queue.id, queue.totals_at_load)
-        now = queue.totals()
-        self._totals[queue.id] = now
-        if now == before:
+        """Add what has happened in a queue since the last sample to the current minute."""
+        old_totals = self._totals.get(queue.id, queue.totals_at_load)
+        new_totals = queue.totals()
+        self._totals[queue.id] = new_totals
+        if new_totals == old_totals:
             return
+
         minute = now_ms // MINUTE_MS
         minutes = self._minutes.setdefault(queue.id, array("I"))
         if not minutes or minutes[-3] != minute:
             minutes.extend((minute, 0, 0))
-        for at in (-2, -1):  # The total of finished messages drops when a consumer group is deleted.
-            minutes[at] = min(COUNT_MAX, minutes[at] + max(0, now[at] - before[at]))
+        for index in (-2, -1):  # The total of finished messages drops when a consumer group is deleted.
+            minutes[index] = min(COUNT_MAX, minutes[index] + max(0, new_totals[index] - old_totals[index]))
         while minutes[0] < minute - MINUTES:
             del minutes[:3]
 
     def of(self, queue: Queue, now_ms: int) -> dict[str, Any]:
         """Return the reply to a `rates` request."""
-        at = self._state.clock.at
+        to_wall_ms = self._state.clock.at
         minutes = self._minutes.get(queue.id, array("I"))
         self._state.work += len(minutes) >> 3
-        rows = [[at(minutes[i] * MINUTE_MS), minutes[i + 1], minutes[i + 2]] for i in range(0, len(minutes), 3)]
+        rows = [
+            [to_wall_ms(minutes[index] * MINUTE_MS), minutes[index + 1], minutes[index + 2]]
+            for index in range(0, len(minutes), 3)
+        ]
         since_ms = now_ms if self.since_ms is None else self.since_ms
-        return {"since_ms": at(since_ms), "now_ms": at(now_ms), "minutes": rows}
+        return {"since_ms": to_wall_ms(since_ms), "now_ms": to_wall_ms(now_ms), "minutes": rows}

@@ -56,7 +56,7 @@ class PoolVersion:
 
 @dataclass(slots=True)
 class QueueRefusals:
-    """The jobs of one queue that each version has `refused`, and the jobs that are `left` to each version.
+    """The jobs of one queue that each version has `refused`, and the jobs that are `awaiting` each version.
 
     `missed_ms` has the time since which jobs have been waiting for a version that no pool runs.
     """

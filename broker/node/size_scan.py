@@ -54,20 +54,22 @@ class SizeScan:
         queue = self._state.queues.with_id(queue_id)
         if not has_room or queue is None or not self._state.counts_sizes(queue):
             return
+
         sizes = queue.sizes
-        found = []
-        at = max(sizes.searched, queue.first_needed)
+        offsets = []
+        offset = max(sizes.searched, queue.first_needed)
         for _ in range(RANGES_MAX):
-            if at < queue.next and (end := sizes.measured.end_at(at) or queue.holes.end_at(at)):
-                at = end
-            elif at < queue.next:
-                found.append((extent := queue.extents.at(at)).first)
-                at = extent.end
-        sizes.searched = found[0] if found else at
+            if offset < queue.next and (end := sizes.measured.end_at(offset) or queue.holes.end_at(offset)):
+                offset = end
+            elif offset < queue.next:
+                offsets.append((extent := queue.extents.at(offset)).first)
+                offset = extent.end
+
+        sizes.searched = offsets[0] if offsets else offset
         if sizes.searched < queue.next:
             unmeasured[queue_id] = None
-        if found:
-            yield cmd.Measure(queue_id, tuple(found))
+        if offsets:
+            yield cmd.Measure(queue_id, tuple(offsets))
 
     def of_others(self, now_ms: int, has_room: bool) -> Iterator[cmd.Measure]:
         """Continue the search for messages that stay behind, and yield at most one command."""
@@ -80,26 +82,27 @@ class SizeScan:
                     return
         self.due_ms, self._search, self._seen = now_ms + SCAN_MS, self._left_behind(self._seen), set()
 
-    def _left_behind(self, before: set[tuple[int, int]]) -> Iterator[cmd.Measure | None]:
-        """Yield a command for each partly finished extent that the search `before` has seen too, and None in between.
+    def _left_behind(self, seen_earlier: set[tuple[int, int]]) -> Iterator[cmd.Measure | None]:
+        """Yield a command for each partly finished extent that is also in `seen_earlier`, and None in between.
 
         The state may change at each yield.
         """
         for id in [*self._state.queues.loaded]:
-            at = 0
+            offset = 0
             while (queue := self._state.queues.loaded.get(id)) is not None:
                 if queue.kind != QUEUE or queue.deleted or queue.bytes == queue.sizes.bytes:
                     break
                 if self._state.counts_sizes(queue):  # It was skipped, for example because the storage was full.
                     self._state.note_unmeasured(queue)
                     break
+
                 group = queue.groups[""]
-                if (run := next(group.ended.gaps(max(at, group.floor), queue.next), None)) is None:
+                if (run := next(group.ended.gaps(max(offset, group.floor), queue.next), None)) is None:
                     break
-                at = run[1]
-                found = {(id, first) for first in _partly_finished(queue, *run)}
-                self._seen |= found
-                offsets = tuple(sorted(first for _, first in found & before))
+                offset = run[1]
+                extent_keys = {(id, first) for first in _partly_finished(queue, *run)}
+                self._seen |= extent_keys
+                offsets = tuple(sorted(first for _, first in extent_keys & seen_earlier))
                 yield cmd.Measure(id, offsets) if offsets else None
 
 
@@ -120,19 +123,23 @@ def before_moving(command: cmd.Command, payloads: PayloadReader) -> list[cmd.Mea
     target = state.queues.get(command.target if isinstance(command, cmd.Move) else command.queue)
     if target is None or not state.counts_sizes(target):
         return []
+
     try:
         if isinstance(command, cmd.Move):
             parts = oldest_ready(state, job_queue(state, command.queue), command.limit)
         else:
-            parts = [it[:3] for it in letters_of(state, target, command)]
+            parts = [letters[:3] for letters in letters_of(state, target, command)]
     except PenstockError:
         return []  # The command will be refused for the same reason.
-    found: dict[int, dict[int, None]] = {}
+
+    offsets_by_queue: dict[int, dict[int, None]] = {}
     for queue, start, stop in parts:
         for extent, first, end in queue.extents.between(start, stop):
             if not queue.sizes.is_exact(extent, first, end):
-                found.setdefault(queue.id, {})[extent.first] = None
-    return [with_sizes(cmd.Measure(id, tuple(offsets)), payloads, MOVE_WORK) for id, offsets in found.items()]
+                offsets_by_queue.setdefault(queue.id, {})[extent.first] = None
+    return [
+        with_sizes(cmd.Measure(id, tuple(offsets)), payloads, MOVE_WORK) for id, offsets in offsets_by_queue.items()
+    ]
 
 
 def with_sizes(command: cmd.Measure, payloads: PayloadReader, work: int = STEP_WORK) -> cmd.Measure:
@@ -154,16 +161,18 @@ def _sizes_of(queue: Queue, extent: Extent, payloads: PayloadReader) -> tuple[in
     payloads.state.work += extent.count >> 3
     if not runs or extent.total == 1:
         return (extent.size if runs else 0,) * extent.count
+
     raw = payloads(extent.entry_index)
-    by = extent.start - extent.first
+    shift = extent.start - extent.first
     bounds = payloads.bounds(extent.entry_index, raw)
-    unfinished = join_payload([Part(raw, first + by, end + by, False, bounds) for first, end in runs])
+    unfinished = join_payload([Part(raw, first + shift, end + shift, False, bounds) for first, end in runs])
     payloads.state.work += len(unfinished) >> 11
     weights = weights_of(payloads.state, *unpack_payload(unfinished))
+
     total = extent.size
     if len(weights) < extent.total:
         # A listed value counts only as far as the extent has counted it, because other batches may share it.
-        bodies, headers, listed = map(sum, zip(*weights, strict=True))
-        total = max(bodies + headers, min(total, bodies + headers + listed))
+        bodies_size, headers_size, values_size = map(sum, zip(*weights, strict=True))
+        total = max(bodies_size + headers_size, min(total, bodies_size + headers_size + values_size))
     sizes = dict(zip((offset for run in runs for offset in range(*run)), shares_of(total, weights), strict=True))
     return tuple([sizes.get(offset, 0) for offset in range(extent.first, extent.end)])

@@ -50,6 +50,7 @@ class SlowCommits:
             self._due_ms = now_ms + NOTICE_MS
             # With nothing to commit, the node may sleep until its next heartbeat.
             self._late_ms = now_ms + LATE_MS + (0 if confirmed_index < log.last else self._raft.timing.heartbeat_ms)
+
         if now_ms < self._due_ms:
             return []
         self._due_ms = now_ms + NOTICE_MS

@@ -78,23 +78,25 @@ class Thinning:
             self._scan_ms = now_ms + QUIET_MS
             self.is_busy = True
 
-    def note_checkpoint(self, context: TurnContext, taken: Checkpoint, now_ms: int) -> None:
-        """Note what a checkpoint changes. It must not be on disk yet, but must be there before the next `step`."""
-        self.applied = taken.applied
-        self.floor = taken.floor
+    def note_checkpoint(self, context: TurnContext, checkpoint: Checkpoint, now_ms: int) -> None:
+        """Record what a checkpoint changes. It must not be on disk yet, but must be there before the next `step`."""
+        self.applied = checkpoint.applied
+        self.floor = checkpoint.floor
         self._now_ms = now_ms
         if context.state.protocol < LONG_LIFE_PROTOCOL:
             return
-        before = self._shared
+
+        old_shared = self._shared
         self._shared = dict(context.state.references.shared)
         self._bodies.clear()
         if not self._is_on:
             self._is_on = True
             self.scan(now_ms)
             return
-        watched = self._holders if before != self._shared else ()
-        changed = [index for index in watched if before.get(index) != self._shared.get(index)]
-        if self._examined in taken.used:  # A message may have moved from a row that is still to be read.
+
+        watched = self._holders if old_shared != self._shared else ()
+        changed = [index for index in watched if old_shared.get(index) != self._shared.get(index)]
+        if self._examined in checkpoint.used:  # A message may have moved from a row that is still to be read.
             changed.append(self._examined)
             self._examined = 0
         while self._young and self._young[0] <= self.floor:
@@ -102,12 +104,13 @@ class Thinning:
         for index in (*changed, *self._cramped):
             self._examine_later(index)
         self._cramped.clear()
-        for key in taken.rows["state"]:
+
+        for key in checkpoint.rows["state"]:
             if key[:1] == b"q" and key not in self._changed:
                 self._changed[key] = self._disk.row("state", key)
                 self._noting.append(self._note_changed(key))
         for table in (EXTENTS.table, STEPS.table):
-            if rows := taken.rows.get(table):
+            if rows := checkpoint.rows.get(table):
                 self._noting.append(self._note_rows(table, rows.items()))
                 self._new_rows += len(rows)
         self.is_busy = self.is_busy or bool(self._noting or self._due)
@@ -129,16 +132,18 @@ class Thinning:
         self.is_busy = not context.around.only_reads
         if not self.is_busy or now_ms < self.next_ms():
             return []
+
         self._turn_bytes = sum([len(entry.payload) for entry in written])
         budget = STEP_BYTES + 2 * self._turn_bytes + ROW_BYTES * len(written)
-        left = self._run(self._noting, budget + ITEM_BYTES * self._new_rows)
+        remaining = self._run(self._noting, budget + ITEM_BYTES * self._new_rows)
         self._new_rows = 0
         if not self._examining:
             self._examining.append(self._examine_due())
-        left = self._run(self._examining, max(min(left, budget), budget // 2))
+        remaining = self._run(self._examining, max(min(remaining, budget), budget // 2))
+
         if now_ms >= self._scan_ms or context.room_bytes < SHORT_BYTES:
             self._scan_ms = now_ms + SCAN_PAUSE_MS
-            self._run(self._scanning, min(left, STEP_BYTES // 2))
+            self._run(self._scanning, min(remaining, STEP_BYTES // 2))
         self.is_busy = bool(self._noting or self._examining or self._scanning or self._due)
         return self._thinned
 
@@ -167,15 +172,15 @@ class Thinning:
     def _note_changed(self, key: bytes) -> Work:
         yield from self._note_queue(key, self._changed.pop(key))
 
-    def _note_queue(self, queue_key: bytes, before: bytes | None) -> Work:
-        for found in self._bodies.releasing(queue_key, before):
+    def _note_queue(self, queue_key: bytes, old_row: bytes | None) -> Work:
+        for release in self._bodies.releasing(queue_key, old_row):
             yield ROW_BYTES
-            if found is not None:
-                key, extent = found
+            if release is not None:
+                key, extent = release
                 yield from (
                     self._note_step(key) if extent is None else [self._note(EXTENTS.table, key, extent.entry_index)]
                 )
-        yield 4 * ROW_BYTES + len(before or b"")
+        yield 4 * ROW_BYTES + len(old_row or b"")
 
     def _note_rows(self, table: str, rows: Iterable[tuple[bytes, bytes | None]]) -> Work:
         for key, raw in rows:
@@ -183,7 +188,7 @@ class Thinning:
                 continue
             if table == STEPS.table:
                 yield from self._note_step(key)
-            # An extent with all bodies of its entry is noted only when some of its messages have finished.
+            # An extent with all bodies of its entry is tracked only when some of its messages have finished.
             elif (extent := EXTENTS.unpack(raw)).count < extent.total:
                 yield self._note(table, key, extent.entry_index)
             yield ITEM_BYTES
@@ -206,6 +211,7 @@ class Thinning:
             self._holders[index] = {}
             if index > self.floor:
                 heappush(self._young, index)
+
         self._holders[index][table, key] = None
         if has_dropped:
             self._dropping.add(index)
@@ -235,6 +241,7 @@ class Thinning:
         holders = self._holders[index]
         missing = 1 + self._shared.get(index, 0)
         needed = RangeSet()
+
         for holder in [*holders]:
             references, ranges = self._bodies.held_by(holder, index)
             missing -= references
@@ -246,6 +253,7 @@ class Thinning:
             yield ROW_BYTES
             if self._examined != index:
                 return
+
         self._examined = 0
         if not missing:
             yield self._thin(index, needed)
@@ -260,10 +268,12 @@ class Thinning:
             return ROW_BYTES
         if needed.total >= body_count(raw, payload_start(raw)):
             return len(raw) // 4
+
         try:
             payload = payload_of(index, raw)
         except CorruptEntry:  # A new checksum would hide the damage from the reader that has to report it (rule 24).
             return len(raw)
+
         if _is_sparse(bounds := bounds or bounds_of(payload), needed, gain):
             if list_due_bodies(self._context.state, decode(index, raw)):  # A retry needs the entry's command.
                 return len(raw)
@@ -283,4 +293,4 @@ def _is_sparse(bounds: Bounds, needed: RangeSet, gain: int) -> bool:
     count = len(bounds.bodies) - 1
     size = bounds.size(0, count)
     nils = (count - needed.total) * (1 if bounds.headers is None else 2)
-    return size - nils - sum([bounds.size(*some) for some in needed]) >= max(gain, size // 3)
+    return size - nils - sum([bounds.size(*body_range) for body_range in needed]) >= max(gain, size // 3)

@@ -116,7 +116,7 @@ class Counters:
 class Surroundings:
     """Information about a node's environment. The process that runs the node updates it, and the node only reads it.
 
-    - `about` holds the fields for replies to hello and status.
+    - `node_info` holds the fields for replies to hello and status.
     - `addresses` holds the configured address of each node.
     - `machine` identifies the machine that this node runs on, for clients that may be elsewhere.
     - `connected` holds the nodes that this node is connected to.
@@ -159,7 +159,7 @@ class TurnContext:
     """
 
     def __init__(
-        self, applier: Applier, raft: Raft, disk: Disk, limits: Limits, around: Surroundings, counters: Counters,
+        self, applier: Applier, raft: Raft, disk: Disk, limits: Limits, surroundings: Surroundings, counters: Counters,
         errors: InternalErrors, now_ms: int,
     ) -> None:  # fmt: skip
         self.applier = applier
@@ -168,9 +168,9 @@ class TurnContext:
         self.state = applier.state_machine.state
         self.raft = raft
         self.disk = disk
-        self.payload = PayloadReader(raft, disk.payload, self.state, limits.max_message, around.read_file)
+        self.payload = PayloadReader(raft, disk.payload, self.state, limits.max_message, surroundings.read_file)
         self.limits = limits
-        self.around = around
+        self.around = surroundings
         self.counters = counters
         self.now_ms = now_ms  # The current time on the log's clock, which new log entries get as their timestamp.
         self.wall_ms = now_ms  # The time on this node's wall clock.
@@ -265,8 +265,8 @@ class TurnContext:
         self.raft.withdraw(entry.index)
         self.applier.rebuild(entry.index - 1, entry.index - 1)
         if entry.sequence > 0 and type(entry.command) is not cmd.RecordRefusal:
-            refused = cmd.RecordRefusal(error.code, error.message, error.hint)
-            self.propose(entry.session, entry.sequence, refused, b"", entry.request_crc)
+            refusal_command = cmd.RecordRefusal(error.code, error.message, error.hint)
+            self.propose(entry.session, entry.sequence, refusal_command, b"", entry.request_crc)
         return error
 
     def reserve_bytes(self, size: int) -> None:
@@ -276,21 +276,23 @@ class TurnContext:
         size += ACK_ROOM_BYTES
         if size > self.room_bytes or size > self._aside_bytes or self.now_ms >= self._room_ms + ROOM_MS:
             # The newest log entries have not been written yet, so subtract their size from the free space.
-            pending = sum([len(entry.payload) + ACK_ROOM_BYTES for entry in self.raft.log.unwritten])
+            unwritten_bytes = sum([len(entry.payload) + ACK_ROOM_BYTES for entry in self.raft.log.unwritten])
             self._aside_bytes = max(size, ASIDE_BYTES)
-            own_bytes = self.disk.room_bytes(pending + self._aside_bytes) - pending
-            least = self.cluster_room.least(size, own_bytes, self.now_ms)
-            (self.room_bytes, self.full_node) = least
+            local_bytes = self.disk.room_bytes(unwritten_bytes + self._aside_bytes) - unwritten_bytes
+            fullest = self.cluster_room.least(size, local_bytes, self.now_ms)
+            (self.room_bytes, self.full_node) = fullest
             self._room_ms = self.now_ms
+
         if size > self.room_bytes:
             self.full = True
-            of_node = f" of node {self.full_node}" if self.raft.peers else ""
+            node_suffix = f" of node {self.full_node}" if self.raft.peers else ""
             raise StorageFull(
-                f"the storage{of_node} is 90 % full: nothing is published until there is room again",
+                f"the storage{node_suffix} is 90 % full: nothing is published until there is room again",
                 "see whether other files fill its disk; otherwise consume, purge or delete messages, or give a larger "
                 "[storage] map_size or disk. Smaller batches may still fit. If `penstock status` shows a file that is "
                 "much larger than its data, stop the node and run `penstock compact`",
             )
+
         self.room_bytes -= size
         self._aside_bytes -= size
 

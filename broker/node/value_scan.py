@@ -29,6 +29,7 @@ class ValueScan:
         if not values.to_check and now_ms >= self._scan_ms:
             self._scan_ms = now_ms + SCAN_MS + len(values.unheld)  # Many values are checked less often.
             values.to_check = dict(values.unheld)
+
         for id in [*islice(values.to_check, CHECKED_MAX)]:
             values.to_check.pop(id, None)
             if (value := values.get(id)) is not None and not self._is_claimed(value, now_ms):
@@ -43,6 +44,7 @@ class ValueScan:
             is_lingering = value.stored == value.size and now_ms < expired.get(session, -LINGER_MS) + LINGER_MS
             if session in state.sessions or is_lingering:
                 return True
+
         if value.job is None:
             return False
         queue_id, offset, lease = value.job

@@ -1,8 +1,8 @@
 """Waiting requests, grouped by what they wait for.
 
 Requests with the same key form a FIFO queue. A request with several keys is in the queue of each key. An answered
-request is only marked as `gone` and skipped later, because removing it from the middle of a queue, or from the heap of
-deadlines, would take linear time. Nothing here is replicated: after a failover, clients repeat their requests.
+request is only marked with `is_removed` and skipped later, because removing it from the middle of a queue, or from the
+heap of deadlines, would take linear time. Nothing here is replicated: after a failover, clients repeat their requests.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ STALE_MAX = 1_000
 
 
 class Waiter:
-    """A waiting request. `gone` is set when it has been answered or its session has ended."""
+    """A waiting request. `is_removed` is set when it has been answered or its session has ended."""
 
     __slots__ = (
         "args", "deadline_ms", "gone", "is_passed_over", "keys", "number", "op", "route", "sequence", "session", "user",
@@ -86,6 +86,7 @@ class WaitQueues:
         self.remove(waiter.session, waiter.sequence)
         if self._stale > STALE_MAX + len(self._by_request):
             self._drop_stale()
+
         self._added = waiter.number = self._added + 1
         for key in waiter.keys:
             self._queue_of(key).append(waiter)
@@ -110,9 +111,11 @@ class WaitQueues:
         self._queues = {}
         self._lines = {}
         for key, queue in queues.items():
-            if left := [waiter for waiter in queue if not waiter.gone]:
-                self._queue_of(key).extend(left)
-        self._deadlines = [(it.deadline_ms, it.session, it.sequence) for it in self._by_request.values()]
+            if waiters := [waiter for waiter in queue if not waiter.gone]:
+                self._queue_of(key).extend(waiters)
+        self._deadlines = [
+            (waiter.deadline_ms, waiter.session, waiter.sequence) for waiter in self._by_request.values()
+        ]
         heapify(self._deadlines)
 
     def remove(self, session: int, sequence: int) -> Waiter | None:
@@ -120,11 +123,13 @@ class WaitQueues:
         waiter = self._by_request.pop((session, sequence), None)
         if waiter is None:
             return None
+
         waiter.gone = True
         self._stale += len(waiter.keys)
         self.of_users[waiter.user] -= 1
         if not self.of_users[waiter.user]:
             del self.of_users[waiter.user]
+
         sequences = self._by_session[session]
         sequences.discard(sequence)
         if not sequences:
@@ -144,6 +149,7 @@ class WaitQueues:
             if not queue[0].gone:
                 return queue[0]
             queue.popleft()
+
         del self._queues[key]
         if len(key) > 1:
             groups = self._lines[key[0]]
@@ -164,16 +170,19 @@ class WaitQueues:
 
     def still_held(self) -> list[tuple[int, list[tuple[Waiter, Any]]]]:
         """Return the requests that `hold` has set aside, grouped by session, and forget any answered ones."""
-        left = ((session, [each for each in held if not each[0].gone]) for session, held in self.held.items())
-        self.held = {session: held for session, held in left if held}
+        remaining = (
+            (session, [request for request in requests if not request[0].gone])
+            for session, requests in self.held.items()
+        )
+        self.held = {session: requests for session, requests in remaining if requests}
         return [*self.held.items()]
 
     def resume(self, session: int) -> list[Any]:
         """Put a session's requests that `hold` set aside behind the other waiting requests. Return their keys."""
-        held = [(waiter, key) for waiter, key in self.held.pop(session) if not waiter.gone]
-        for waiter, key in held:
+        requests = [(waiter, key) for waiter, key in self.held.pop(session) if not waiter.gone]
+        for waiter, key in requests:
             self._queue_of(key).append(waiter)
-        return [key for _, key in held]
+        return [key for _, key in requests]
 
     def groups(self, name: str) -> list[str]:
         """Return the groups of a queue or topic that may have waiting pulls."""
@@ -192,10 +201,10 @@ class WaitQueues:
     def take_session(self, session: int, staying: bytes) -> list[Waiter]:
         """Remove and return a session's requests, except requests from the connection `staying`."""
         waiters = [self._by_request[session, sequence] for sequence in sorted(self._by_session.get(session, ()))]
-        taken = [waiter for waiter in waiters if waiter.route != staying]
-        for waiter in taken:
+        removed = [waiter for waiter in waiters if waiter.route != staying]
+        for waiter in removed:
             self.remove(session, waiter.sequence)
-        return taken
+        return removed
 
     def remove_routes(self, routes: Iterable[bytes]) -> None:
         """Remove all requests that came from these closed connections."""
@@ -215,7 +224,7 @@ class WaitQueues:
 
     def take_due(self, now_ms: int) -> list[Waiter]:
         """Remove and return the requests whose deadline has passed."""
-        due: list[Waiter] = []
+        expired: list[Waiter] = []
         while self._deadlines and self._deadlines[0][0] <= now_ms:
             deadline_ms, session, sequence = heappop(self._deadlines)
             waiter = self._by_request.get((session, sequence))
@@ -226,8 +235,8 @@ class WaitQueues:
                 # `first` drops the answered requests at the front of this key's queue, which would otherwise keep
                 # growing.
                 self.first(key)
-            due.append(waiter)
-        return due
+            expired.append(waiter)
+        return expired
 
     def drain(self) -> list[Waiter]:
         """Remove and return all requests."""

@@ -31,29 +31,30 @@ class Stored(NamedTuple):
     unwritten: int
 
 
-def verify_folder(folder: Path, expected: Iterable[str]) -> Stored:
+def verify_folder(directory: Path, expected: Iterable[str]) -> Stored:
     """Verify the audit log in a data directory.
 
     Raises StartError if there is no data, if a broker is using the directory, or if a checksum is wrong.
     """
-    check_data(folder)
-    with FolderLock(folder):
-        check_readable(folder, everything=True)
+    check_data(directory)
+    with FolderLock(directory):
+        check_readable(directory, everything=True)
         try:
-            with lmdb.open(str(folder), readonly=True, lock=False, max_dbs=8) as env:
+            with lmdb.open(str(directory), readonly=True, lock=False, max_dbs=8) as env:
                 dbs = {table: env.open_db(table, create=False) for table in (b"state", b"cells", b"log")}
                 with env.begin() as txn:
-                    return _verify(txn, dbs, entries_behind(txn, dbs[b"state"], folder), expected)
+                    return _verify(txn, dbs, entries_behind(txn, dbs[b"state"], directory), expected)
         except lmdb.Error as error:
-            raise cannot_open(folder, error) from error
+            raise cannot_open(directory, error) from error
         except (CorruptRow, CorruptEntry) as error:
-            raise StartError(f"{folder}: {error}", list_damage(folder)) from error
+            raise StartError(f"{directory}: {error}", list_damage(directory)) from error
 
 
 def _verify(txn: Any, dbs: dict[bytes, Any], journaled: dict[int, bytes], expected: Iterable[str]) -> Stored:
     raw = txn.get(b"meta", db=dbs[b"state"])
     meta = {} if raw is None else msgpack.unpackb(unseal(b"meta", raw, "state"))
     first, _, _, newest, *_ = meta.get("audit", (None, None, None, ""))
+
     verifier = Verifier(first)
     records = txn.cursor(dbs[b"cells"])
     start = AUDIT
@@ -61,6 +62,7 @@ def _verify(txn: Any, dbs: dict[bytes, Any], journaled: dict[int, bytes], expect
         for _, packed in rows:
             verifier.add(Record(*msgpack.unpackb(packed)).line)
         start = rows[-1][0] + b"\0"
+
     unwritten = sum(decode(index, raw).act is not None for index, raw in journaled.items())
     cursor = txn.cursor(dbs[b"log"])
     if cursor.set_range(INDEX.pack(meta.get("applied", 0) + 1)):

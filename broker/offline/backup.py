@@ -50,26 +50,28 @@ def back_up(data: Path, target: Path, with_files: bool = False, key: Path | None
     refuse_other_host(data)  # LMDB's locks protect a reader only on the broker's own machine.
     if target.exists():
         raise StartError(f"{target} exists already", "name a new directory")
-    part = target.with_name(f"{target.name}.part")
+
+    partial_directory = target.with_name(f"{target.name}.part")
     try:
-        shutil.rmtree(part, ignore_errors=True)  # A backup that was killed may have left this behind.
-        make_folder(part)
+        shutil.rmtree(partial_directory, ignore_errors=True)  # A backup that was killed may have left this behind.
+        make_folder(partial_directory)
         try:
             files = ValueFiles.of(data) if with_files else None
             if files is not None:  # A running study may delete a file after the copy of its jobs, or add one before.
-                files.copy_to(part)
-            report = _checked_copy(data, part)
+                files.copy_to(partial_directory)
+            report = _checked_copy(data, partial_directory)
             if files is not None:
-                files.copy_to(part)
-            wanted = {BACKUP_ADDRESS: data / ADDRESS_FILE, CLUSTER_FILE: data / CLUSTER_FILE}
-            copies = {name: path for name, path in wanted.items() if path.exists()}
+                files.copy_to(partial_directory)
+
+            extra_files = {BACKUP_ADDRESS: data / ADDRESS_FILE, CLUSTER_FILE: data / CLUSTER_FILE}
+            copies = {name: path for name, path in extra_files.items() if path.exists()}
             for name, path in (copies | ({} if key is None else {key.name: key})).items():
-                with writing_durably(part / name) as file:
+                with writing_durably(partial_directory / name) as file:
                     file.write(path.read_bytes())
-            sync_folder(part)
-            part.replace(target)
+            sync_folder(partial_directory)
+            partial_directory.replace(target)
         except BaseException:
-            shutil.rmtree(part, ignore_errors=True)
+            shutil.rmtree(partial_directory, ignore_errors=True)
             raise
         sync_folder(target.parent)
     except Unreadable as error:
@@ -79,6 +81,7 @@ def back_up(data: Path, target: Path, with_files: bool = False, key: Path | None
         ) from error
     except OSError as error:
         raise StartError(f"{data} cannot be copied to {target}: {error.strerror}", "name another directory") from error
+
     size = sum(path.stat().st_size for path in (target / "data.mdb", *target.glob(f"{DIRECTORY}/*")))
     return Backup(report.entries, report.rows, size, report.damaged)
 
@@ -124,6 +127,7 @@ def _copy(data: Path, target: Path, journal: bytes | None) -> None:
                 if not attempts_left:
                     raise
                 (target / "data.mdb").unlink(missing_ok=True)
+
     size = (target / "data.mdb").stat().st_size
     with lmdb.open(str(target), map_size=size + MAP_SLACK_BYTES, max_dbs=16, mode=0o600) as env:
         state = env.open_db(b"state")

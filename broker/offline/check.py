@@ -45,23 +45,23 @@ class Report(NamedTuple):
     damaged: list[Damaged]
 
 
-def check_folder(folder: Path, in_cluster: bool) -> Report:
+def check_folder(directory: Path, in_cluster: bool) -> Report:
     """Verify the checksum of every row and log entry in a data directory.
 
     If `in_cluster` is true, damaged entries are recorded so that the node repairs them when it next starts. Raises
     StartError if there is no data, if a broker is using the directory, or if LMDB cannot read the file.
     """
-    check_data(folder)
-    with FolderLock(folder):
-        check_readable(folder, everything=True)
+    check_data(directory)
+    with FolderLock(directory):
+        check_readable(directory, everything=True)
         try:
-            with lmdb.open(str(folder), readonly=True, lock=False, max_dbs=8) as env:
-                report = _Scan(env).report(folder)
+            with lmdb.open(str(directory), readonly=True, lock=False, max_dbs=8) as env:
+                report = _Scan(env).report(directory)
         except lmdb.Error as error:
-            raise cannot_open(folder, error) from error
-        indexes = sorted({it.entry for it in report.damaged if it.entry is not None})
+            raise cannot_open(directory, error) from error
+        indexes = sorted({damage.entry for damage in report.damaged if damage.entry is not None})
         if in_cluster and indexes:
-            damaged_entries.record_damage(folder, indexes)
+            damaged_entries.record_damage(directory, indexes)
     return report
 
 
@@ -78,7 +78,7 @@ class _Scan:
         # Maps each log index to its contents, as ("messages" or "results", queue id, first offset, count).
         self._contents: dict[int, list[tuple[str, int, int, int]]] = {}
 
-    def report(self, folder: Path) -> Report:
+    def report(self, directory: Path) -> Report:
         with self._env.begin() as txn:
             rows = size = 0
             damaged: list[Damaged] = []
@@ -90,8 +90,9 @@ class _Scan:
                         self._check_row(table, key, raw)
                     except CorruptRow as error:
                         damaged.append(Damaged(table.decode(), None, None, None, None, None, str(error)))
+
             entries = 0
-            for key, raw in chain(txn.cursor(self._dbs[b"log"]), self._journaled(txn, folder)):
+            for key, raw in chain(txn.cursor(self._dbs[b"log"]), self._journaled(txn, directory)):
                 entries = entries + 1
                 size = size + len(key) + len(raw)
                 try:
@@ -100,9 +101,11 @@ class _Scan:
                     damaged += self._explain(error)
         return Report(entries, rows, size, damaged)
 
-    def _journaled(self, txn: Any, folder: Path) -> Iterator[tuple[bytes, bytes]]:
+    def _journaled(self, txn: Any, directory: Path) -> Iterator[tuple[bytes, bytes]]:
         with suppress(CorruptRow):  # If the row that identifies the journal is damaged, it has already been reported.
-            yield from ((INDEX.pack(at), raw) for at, raw in entries_behind(txn, self._dbs[b"state"], folder).items())
+            yield from (
+                (INDEX.pack(index), raw) for index, raw in entries_behind(txn, self._dbs[b"state"], directory).items()
+            )
 
     def _check_row(self, table: bytes, key: bytes, raw: bytes) -> None:
         """Verify a row's checksum. If the row says which log entry holds some messages or results, remember that."""
@@ -110,8 +113,8 @@ class _Scan:
             return
         check(table, key, raw)
         if table == b"state" and key.startswith(b"q"):
-            number, name, *_ = msgpack.unpackb(unseal(key, raw, "state"))
-            self._names[number] = name
+            queue_id, name, *_ = msgpack.unpackb(unseal(key, raw, "state"))
+            self._names[queue_id] = name
         elif table == b"extents":
             extent = Extent(*msgpack.unpackb(unseal(key, raw, "extents"), use_list=False))
             self._add_content(extent.entry_index, "messages", key, extent.first, extent.count)

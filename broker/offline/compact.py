@@ -33,7 +33,8 @@ def compact(data: Path) -> tuple[int, int]:
             state = env.open_db(b"state", create=False)
             with env.begin() as txn:
                 refuse_unknown(txn, state, data)
-        before = _occupied(file)
+
+        old_size = _occupied(file)
         try:
             clear(data)
             copy.mkdir(0o700)
@@ -52,9 +53,10 @@ def compact(data: Path) -> tuple[int, int]:
             ) from error
         finally:
             clear(data)
+
         if is_study:  # The reserve of a closed study follows the size of its data file.
             DiskReserve(data).shrink(file.stat().st_size)
-        return before, _occupied(file)
+        return old_size, _occupied(file)
 
 
 def _create_lock_file(data: Path) -> None:

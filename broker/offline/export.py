@@ -69,8 +69,8 @@ def read_all(data: Path, map_size_bytes: int) -> Iterator[Record]:
     try:
         store = Store(data, map_size_bytes)
     except InUse:
-        with TemporaryDirectory(prefix="penstock-export-") as folder:
-            copy = Path(folder, "data")
+        with TemporaryDirectory(prefix="penstock-export-") as directory:
+            copy = Path(directory, "data")
             back_up(data, copy)
             yield from _read(data, Store(copy, map_size_bytes))
     else:
@@ -101,9 +101,11 @@ class Reader:
                     f"log entry {entry.index} cannot be applied: {error}",
                     "start a broker with this data first",
                 ) from error
+
         # Finish resolving job dependencies, or jobs would appear to wait for parents that have already finished.
         while self.state.parent_ends:
             resolve_dependencies(self.state)
+
         self.payloads = PayloadReader(
             start.raft(1, Timing(), Random(0), 0), store.payload, self.state, 0, None if files is None else files.read
         )
@@ -123,6 +125,7 @@ class Reader:
             "at_ms": self.at(self.now_ms), "id": token_hex(8), "left_behind": self._left_behind(),
         }  # fmt: skip
         yield from self._users()
+
         queues = [queue for _, queue in sorted(self.state.queues.items()) if queue.id not in self.state.bound_queues]
         for queue in queues:
             recorded = {name: getattr(queue.options, name) for name in sorted(queue.set_options)}
@@ -141,12 +144,14 @@ class Reader:
             yield {"create": TABLE, "name": name, "options": _non_default_options(table.options, TABLE)}
         for name in sorted(self.state.schedules.by_name):
             yield {"create": "schedule", "name": name}
+
         yield from self._values()
         for queue in queues:
             if queue.kind == QUEUE:
                 yield from self._queue(queue)
             else:
                 yield from self._topic(queue)
+
         yield from self._rows()
         yield from self._answers()
         yield from self._pools(names := {queue.id: queue.name for queue in queues})
@@ -160,35 +165,42 @@ class Reader:
         """Describe what this broker has and an export lacks."""
         state = self.state
         groups = (group for _, queue in state.queues.items() if queue.kind != QUEUE for group in queue.groups.values())
-        found = {
+        omissions = {
             "passwords, logins and tokens": state.access.keys,
             "the audit log, and who owns queues, tables and schedules": state.access.realm,
             "leases, so running jobs run again": state.leases,
             "locks, and other rows and queues that end with a lease": state.bound,
-            f"a group's progress beyond {RANGES_MAX:,} gaps": any(len(it.ended) > RANGES_MAX for it in groups),
+            f"a group's progress beyond {RANGES_MAX:,} gaps": any(len(group.ended) > RANGES_MAX for group in groups),
             "the last job of each schedule, which the next one may overlap": any(
-                not it.overlap for it in state.schedules.by_name.values()
+                not schedule.overlap for schedule in state.schedules.by_name.values()
             ),
             "which pools are drained": state.pools.drains,
             "the versions of rows": self._tables(),
             "the counters of queues and schedules": True,
         }
-        return [what for what, is_there in found.items() if is_there]
+        return [description for description, is_present in omissions.items() if is_present]
 
     def _pools(self, names: Mapping[int, str]) -> Iterator[Record]:
         """Yield the history of pools, in which running pools stop now. `names` has the queues by their ids."""
-        for it in self.state.pools.periods.values.values():
-            ended = it if it.how else it._replace(ended_ms=max(it.began_ms, self.at(self.now_ms)), how=STOPPED)
-            yield {"pool": [*ended[:-1], [(names[id], task) for id, task in it.defaults if id in names]]}
+        for period in self.state.pools.periods.values.values():
+            ended = (
+                period
+                if period.how
+                else period._replace(ended_ms=max(period.began_ms, self.at(self.now_ms)), how=STOPPED)
+            )
+            yield {"pool": [*ended[:-1], [(names[id], task) for id, task in period.defaults if id in names]]}
 
     def _notices(self, names: Mapping[int, str]) -> Iterator[Record]:
         """Yield the watches and the unsent notices, oldest first."""
         if (table := self.state.tables.get(NOTICES)) is None:
             return
-        for key, row in sorted(table.scan("", ""), key=lambda it: it[1].created):
+        for key, row in sorted(table.scan("", ""), key=lambda item: item[1].created):
             if key.startswith(OUTBOX):
-                if (tried := table.stored(other := TRIED + key.removeprefix(OUTBOX))) is not None:
-                    yield {"notice": other, "body": tried.value}  # It says which recipients already have the notice.
+                if (tried := table.stored(tried_key := TRIED + key.removeprefix(OUTBOX))) is not None:
+                    yield {
+                        "notice": tried_key,
+                        "body": tried.value,
+                    }  # It says which recipients already have the notice.
                 yield {"notice": key, "body": row.value}
             elif key.startswith(WATCHES) and (fields := unpack(row.value)).pop("id") in names:
                 queue = self.state.queues[fields.pop("queue")]
@@ -236,18 +248,20 @@ class Reader:
             key=itemgetter(0),
         )
         batches = sorted(first for (first,) in queue.waiting_batches.values)
-        at = queue.first_known()
+        offset = queue.first_known()
         defaults = DefaultTasks(self.state, queue)
+
         for first, part in parts:
-            yield from self._forgotten(queue, at, first)
+            yield from self._forgotten(queue, offset, first)
             if isinstance(part, Outcome):
                 yield from self._ended(queue, part, defaults.of(part.owner, part.stamp_ms))
-                at = first + part.count
+                offset = first + part.count
             else:
                 yield from self._live(queue, part, batches)
-                at = part.end
-        yield from self._forgotten(queue, at, queue.next)
+                offset = part.end
+        yield from self._forgotten(queue, offset, queue.next)
         yield {"end_of": queue.name, "next": queue.next}
+
         for first, end in queue.outcomes.acked:
             yield {"acked": f"{queue.name}/{first}", "count": end - first}
         for record in queue.job_records.all():
@@ -257,18 +271,19 @@ class Reader:
                     value = self.state.saved_value(queue, record.first, name)
                     if record.saved is not None and value is not None:
                         yield {"saved": f"{queue.name}/{record.saved.first}", "name": name, "body": value}
-        for id, known in queue.message_ids.all():
-            yield {"id": id, "job": f"{queue.name}/{known.offset}", "until_ms": self.at(known.until_ms)}
+
+        for id, known_id in queue.message_ids.all():
+            yield {"id": id, "job": f"{queue.name}/{known_id.offset}", "until_ms": self.at(known_id.until_ms)}
 
     def _arrays(self, queue: Queue) -> list[Record]:
         """Describe the job arrays of a queue. They precede its jobs, so that no result expires during an import."""
         return [
             {
-                "jobs": [[first, end - first] for first, end in it.jobs],
-                "ended_ms": 0 if it.left else self.at(it.ended_ms),
-                **({"max_dead": it.lives} if it.lives else {}),
+                "jobs": [[first, end - first] for first, end in array.jobs],
+                "ended_ms": 0 if array.left else self.at(array.ended_ms),
+                **({"max_dead": array.lives} if array.lives else {}),
             }
-            for it in queue.arrays.all()
+            for array in queue.arrays.all()
         ]
 
     def _topic(self, topic: Queue) -> Iterator[Record]:
@@ -302,20 +317,22 @@ class Reader:
         due_ms = item.due_ms
         for extent, first, end in queue.extents.between(item.first, item.end):
             after = (extent.properties or {}).get("after", ())
-            gone = self.state.queues.deleted_parents(extent.properties)
-            wait = _non_empty(incarnations=(extent.properties or {}).get(INCARNATIONS))
+            deleted_parents = self.state.queues.deleted_parents(extent.properties)
+            wait_fields = _non_empty(incarnations=(extent.properties or {}).get(INCARNATIONS))
             if item.due_ms == AWAITING_PARENTS:
                 batch = queue.waiting_batches.values[(batches[bisect_right(batches, first) - 1],)]
                 due_ms = batch.due_ms
-                wait |= {
-                    "after": self._known([it for it in after if it[0] not in gone]),
+                wait_fields |= {
+                    "after": self._known([parent for parent in after if parent[0] not in deleted_parents]),
                     "on_failure": batch.on_failure,
                 }
-            if item.due_ms != AWAITING_PARENTS or gone:  # The job has parents for which it does not wait.
-                wait |= _non_empty(parents=after)
-            state = _non_empty(attempt=item.attempt, failures=item.failures, due_ms=self._due_ms(due_ms)) | wait
+            if item.due_ms != AWAITING_PARENTS or deleted_parents:  # The job has parents for which it does not wait.
+                wait_fields |= _non_empty(parents=after)
+            state_fields = (
+                _non_empty(attempt=item.attempt, failures=item.failures, due_ms=self._due_ms(due_ms)) | wait_fields
+            )
             for record in self._messages(queue, extent, first, end):
-                yield record | state
+                yield record | state_fields
 
     def _known(self, parents: list[tuple[str, int, int]]) -> list[tuple[str, int, int]]:
         """Return the parent jobs in `parents` that still exist, as (queue, first offset, count).
@@ -334,25 +351,26 @@ class Reader:
 
     def _messages(self, queue: Queue, extent: Extent, start: int, end: int) -> Iterator[Record]:
         properties = extent.properties or {}
-        by = start - extent.first
-        bodies, headers = self.payloads.messages(extent.entry_index, extent.start + by, end - start)
+        shift = start - extent.first
+        bodies, headers = self.payloads.messages(extent.entry_index, extent.start + shift, end - start)
         ids = properties.get("ids", ())
         shared = _non_empty(
             at_ms=self.at(extent.stamp_ms), expires_ms=self.at(properties.get("expires_ms", 0)),
             options={name: value for name, value in properties.items() if name not in NOT_ASKED},
             on_failure=properties.get("on_failure"),
         )  # fmt: skip
-        until = start
-        by_whom = dict[str, Any]()
-        for at, body in enumerate(bodies):
-            if start + at >= until:
-                by_whom, until = self._submitter(queue, start + at, end)
+
+        submitter_end = start
+        submitter = dict[str, Any]()
+        for index, body in enumerate(bodies):
+            if start + index >= submitter_end:
+                submitter, submitter_end = self._submitter(queue, start + index, end)
             yield {
-                "message": f"{queue.name}/{start + at}", "body": body, **shared, **by_whom,
+                "message": f"{queue.name}/{start + index}", "body": body, **shared, **submitter,
                 **_non_empty(
-                    headers=_of_client(headers[at] if headers else None),
-                    added=headers_at(extent.extra_headers or {}, by + at),
-                    id=ids[by + at] if len(ids) == extent.count else None,
+                    headers=_of_client(headers[index] if headers else None),
+                    added=headers_at(extent.extra_headers or {}, shift + index),
+                    id=ids[shift + index] if len(ids) == extent.count else None,
                 ),
             }  # fmt: skip
 
@@ -396,41 +414,50 @@ class Reader:
             else:
                 count = 1
             bodies = self.payloads.messages(part.entry_index, part.start, count)[0] if count else []
+
             if part.each and bodies:
-                for at, body, header in zip(
+                for position, body, header in zip(
                     range(first, stop), bodies, whole_headers(part, self.payloads), strict=True
                 ):
-                    own = _non_empty(headers=header, runs=within(part.runs, at, at + 1))
-                    yield {"ended": f"{queue.name}/{at}", **shared, **origin, **own, "body": body}
+                    fields = _non_empty(headers=header, runs=within(part.runs, position, position + 1))
+                    yield {"ended": f"{queue.name}/{position}", **shared, **origin, **fields, "body": body}
                 continue
+
             if part.message is not None:
                 bodies, headers = self.payloads.messages(*part.message[:2], part.count)
                 scheduled_jobs = ScheduledJobs(queue, self.payloads) if is_scheduled(queue, first) else None
-                for at, body in enumerate(bodies):
-                    own = {"kept": part.message[2] or {}, "headers": _of_client(headers[at] if headers else None)}
-                    if scheduled_jobs and (scheduled := scheduled_jobs.find(first + at, None, part)):
-                        own["headers"][SCHEDULED] = scheduled.format_header()
-                    yield {"ended": f"{queue.name}/{first + at}", **shared, **origin, **own, "body": body}
+                for position, body in enumerate(bodies):
+                    fields = {
+                        "kept": part.message[2] or {},
+                        "headers": _of_client(headers[position] if headers else None),
+                    }
+                    if scheduled_jobs and (scheduled := scheduled_jobs.find(first + position, None, part)):
+                        fields["headers"][SCHEDULED] = scheduled.format_header()
+                    yield {"ended": f"{queue.name}/{first + position}", **shared, **origin, **fields, "body": body}
                 continue
+
             record = {"ended": f"{queue.name}/{first}", "count": part.count, **shared, **origin}
             record |= {"dead_offset": part.dead_offset} if part.dead_offset >= 0 else {}
             yield record | ({"body": bodies[0]} if bodies else {})
 
     def _history(self, queue: Queue, record: Any) -> Record:
         """Convert a `JobRecord` (failures, progress, log lines) to an export record, whose body is the last error."""
-        at = self.at
+        to_wall_ms = self.at
         progress = record.progress
         start = record.start
-        failures = [[at(it.at_ms), at(it.leased_ms), *it[2:]] for it in record.failures]
+        failures = [
+            [to_wall_ms(failure.at_ms), to_wall_ms(failure.leased_ms), *failure[2:]] for failure in record.failures
+        ]
         return {
             "history": f"{queue.name}/{record.first}",
             **_non_empty(
                 count=record.end - record.first, failures=failures, body=record.error,
-                progress=None if progress is None else [*progress[:2], at(progress[2])], lines=list(record.lines),
-                dropped=record.dropped, again=record.again, start=None if start is None else [start[0], at(start[1])],
+                progress=None if progress is None else [*progress[:2], to_wall_ms(progress[2])],
+                lines=list(record.lines), dropped=record.dropped, again=record.again,
+                start=None if start is None else [start[0], to_wall_ms(start[1])],
                 saved=record.saved and record.saved[:2], interruptions=record.interruptions,
-                saved_ms=record.saved and at(record.saved.stamp_ms), runs=[it.run for it in record.runs],
-                holders=[[it.attempt, it.owner, at(it.open_ms), it.saved_us] for it in record.runs],
+                saved_ms=record.saved and to_wall_ms(record.saved.stamp_ms), runs=[run.run for run in record.runs],
+                holders=[[run.attempt, run.owner, to_wall_ms(run.open_ms), run.saved_us] for run in record.runs],
             ),
         }  # fmt: skip
 

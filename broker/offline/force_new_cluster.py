@@ -48,43 +48,46 @@ def force_new(config: Config, only_if_alone: bool = False) -> Forced:
     Raises StartError if the node is running, or if its data is missing or damaged. Raises InvalidArgument if the node
     is not a member, or if it has other members and `only_if_alone` is true.
     """
-    folder = Path(config.node.data)
-    check_data(folder)
-    store = Store(folder, config.storage.map_size_bytes, config.storage.durability)
+    directory = Path(config.node.data)
+    check_data(directory)
+    store = Store(directory, config.storage.map_size_bytes, config.storage.durability)
     try:
         return _rewrite(store, config, only_if_alone)
     except (CorruptEntry, CorruptRow) as error:
-        raise StartError(f"{folder}: {error}", "use the directory of another node; nothing was changed") from error
+        raise StartError(f"{directory}: {error}", "use the directory of another node; nothing was changed") from error
     finally:
         store.close()
 
 
 def _rewrite(store: Store, config: Config, only_if_alone: bool) -> Forced:
     saved = store.saved_state()
-    end = LogEnd(config, saved)
+    log_end = LogEnd(config, saved)
     for entry in store.replay():
-        end.add(entry)
-    me = config.node.id
-    if me not in end.members.everyone:
-        nodes = ", ".join(map(str, end.members.everyone))
+        log_end.add(entry)
+
+    node_id = config.node.id
+    if node_id not in log_end.members.everyone:
+        nodes = ", ".join(map(str, log_end.members.everyone))
         raise InvalidArgument(
-            f"node.id is {me}, but the members in {store.folder} are {nodes}",
+            f"node.id is {node_id}, but the members in {store.folder} are {nodes}",
             "give the configuration of the node that this directory belongs to with --config",
         )
-    if only_if_alone and len(end.members.everyone) > 1:
-        raise InvalidArgument(f"node {me} is not the only node of its cluster")
-    term = end.term + 1
-    at = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
-    remark = f"force-new at {at}; the voters before were {end.members.voters}"
-    addresses = {node: (node, *address) for node, *address in end.addresses}
+    if only_if_alone and len(log_end.members.everyone) > 1:
+        raise InvalidArgument(f"node {node_id} is not the only node of its cluster")
+
+    term = log_end.term + 1
+    timestamp = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
+    remark = f"force-new at {timestamp}; the voters before were {log_end.members.voters}"
+    addresses = {node: (node, *address) for node, *address in log_end.addresses}
     # This node's address may have changed, if its data was restored on another machine.
-    addresses |= {peer.id: (peer.id, *peer.address) for peer in config.cluster.peers if peer.id == me}
-    change = SetMembers((me,), (), tuple(addresses.values()), ((me, saved.disk),))
-    act = Act(None, NODE, "", None, FORCE_NEW, {"node": me, "voters": [*end.members.voters]})
-    entry = Entry(end.index + 1, term, end.stamp_ms, 0, 0, change, remark.encode(), act=act)
-    store.commit(Writes(None, [entry], HardState(term, me), None))
+    addresses |= {peer.id: (peer.id, *peer.address) for peer in config.cluster.peers if peer.id == node_id}
+    change = SetMembers((node_id,), (), tuple(addresses.values()), ((node_id, saved.disk),))
+    act = Act(None, NODE, "", None, FORCE_NEW, {"node": node_id, "voters": [*log_end.members.voters]})
+    entry = Entry(log_end.index + 1, term, log_end.stamp_ms, 0, 0, change, remark.encode(), act=act)
+
+    store.commit(Writes(None, [entry], HardState(term, node_id), None))
     store.flush()
-    return Forced(me, term, entry.index, end.members.voters)
+    return Forced(node_id, term, entry.index, log_end.members.voters)
 
 
 class LogEnd:

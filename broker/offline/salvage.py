@@ -65,24 +65,26 @@ def salvage(config: Config) -> SalvageReport | None:
     Raises StartError if the broker is running, or if rows other than log entries are damaged. Raises InvalidArgument if
     the node belongs to a cluster.
     """
-    folder = Path(config.node.data)
+    directory = Path(config.node.data)
     if config.cluster.peers:
         raise InvalidArgument(
             f"node {config.node.id} belongs to a cluster, and the other nodes have intact copies",
             f"start it, and it repairs itself from them. If it does not start: {join_anew(config.node.id)}",
         )
-    report = check_folder(folder, in_cluster=False)
-    for found in report.damaged:
-        if found.entry is None:
+
+    report = check_folder(directory, in_cluster=False)
+    for damage in report.damaged:
+        if damage.entry is None:
             raise StartError(
-                f"{folder}: {found.why}; this row describes the state of queues or jobs, and cannot be discarded",
+                f"{directory}: {damage.why}; this row describes the state of queues or jobs, and cannot be discarded",
                 "restore the data directory from a backup; nothing was changed",
             )
-    store = Store(folder, config.storage.map_size_bytes, config.storage.durability)
+
+    store = Store(directory, config.storage.map_size_bytes, config.storage.durability)
     try:
         return _Salvage(store, config, report.damaged).run()
     except (CorruptEntry, CorruptRow) as error:
-        raise StartError(f"{folder}: {error}", "restore the data directory from a backup") from error
+        raise StartError(f"{directory}: {error}", "restore the data directory from a backup") from error
     finally:
         store.close()
 
@@ -102,15 +104,18 @@ class _Salvage:
         self._check_alone()
         if cut is None and not self._damaged:
             return None
-        indexes = {it.entry for it in self._damaged if it.entry is not None and (cut is None or it.entry < cut)}
+
+        indexes = {
+            damage.entry for damage in self._damaged if damage.entry is not None and (cut is None or damage.entry < cut)
+        }
         lost = _Lost(sorted(indexes), [] if cut is None else list(self._raws_from(cut)))
         given_up = self._damaged + _of_cut(cut or 0, lost.cut)
-        at = time.time()
-        file = self._copy(at, lost, given_up)
-        self._give_up(at, lost.damaged, cut)
+        now_s = time.time()
+        file = self._copy(now_s, lost, given_up)
+        self._give_up(now_s, lost.damaged, cut)
         self._delete(lost.damaged)
-        sound = [index for index, raw in lost.cut if is_sound(index, raw)]
-        return SalvageReport(file, given_up, cut, len(sound))
+        intact = [index for index, raw in lost.cut if is_sound(index, raw)]
+        return SalvageReport(file, given_up, cut, len(intact))
 
     def _read_log(self) -> int | None:
         """Return the index of the damaged log entry that would keep the broker from starting, or None.
@@ -135,12 +140,13 @@ class _Salvage:
         return None
 
     def _check_alone(self) -> None:
-        me = self._node
+        node_id = self._node
         saved = self._saved
         nodes = {*self._end.members.everyone} | ({*saved.disks} if saved.meta is None else set())
-        if nodes != {me}:
+        if nodes != {node_id}:
             raise InvalidArgument(
-                f"node.id is {me}, but the members in {self._store.folder} are {', '.join(map(str, sorted(nodes)))}",
+                f"node.id is {node_id}, but the members in {self._store.folder} are "
+                f"{', '.join(map(str, sorted(nodes)))}",
                 "give the configuration of this node with --config; a node of a cluster repairs itself from the others",
             )
 
@@ -151,15 +157,16 @@ class _Salvage:
                 return [(INDEX.unpack(key)[0], bytes(raw)) for key, raw in cursor]
         return []
 
-    def _copy(self, at: float, lost: _Lost, given_up: list[Damaged]) -> Path:
+    def _copy(self, now_s: float, lost: _Lost, given_up: list[Damaged]) -> Path:
         """Save all discarded data to a file, as a sequence of msgpack dictionaries that starts with a header."""
-        folder = self._store.folder
-        at_ms = int(at * 1000)
-        when = time.strftime("%Y%m%dT%H%M%S", time.gmtime(at_ms // 1000))
-        file = folder / f"set-aside-{when}.{at_ms % 1000:03d}Z.msgpack"
+        directory = self._store.folder
+        at_ms = int(now_s * 1000)
+        timestamp = time.strftime("%Y%m%dT%H%M%S", time.gmtime(at_ms // 1000))
+        file = directory / f"set-aside-{timestamp}.{at_ms % 1000:03d}Z.msgpack"
+
         contents: dict[int, list[tuple[Any, ...]]] = {}
-        for it in given_up:
-            contents.setdefault(it.entry or 0, []).append((it.holds, it.queue, it.first, it.count))
+        for damage in given_up:
+            contents.setdefault(damage.entry or 0, []).append((damage.holds, damage.queue, damage.first, damage.count))
         raws = [(index, self._store.raw_entry(index) or b"") for index in lost.damaged] + lost.cut
         header = {"penstock": "set-aside", "version": 1, "node": self._node, "at_ms": at_ms}
         rows = (
@@ -169,11 +176,11 @@ class _Salvage:
         write_durably(file, *map(msgpack.packb, [header, *rows]), replace=False)
         return file
 
-    def _give_up(self, at: float, damaged: list[int], cut: int | None) -> None:
+    def _give_up(self, now_s: float, damaged: list[int], cut: int | None) -> None:
         end = self._end
         term = self._end.term + 1
-        when = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(at))
-        remark = f"set aside at {when}: {damaged}, and all from {cut} on"
+        timestamp = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(now_s))
+        remark = f"set aside at {timestamp}: {damaged}, and all from {cut} on"
         entry = Entry(end.index + 1, term, end.stamp_ms, 0, 0, DiscardEntries(tuple(damaged)), remark.encode())
         self._store.commit(Writes(cut, [entry], HardState(term, self._node), None))
         self._store.flush()
@@ -181,18 +188,23 @@ class _Salvage:
     def _delete(self, damaged: list[int]) -> None:
         """Delete the damaged entries. An entry that holds a topic's messages is replaced by one with empty messages."""
         with self._store.transaction() as (txn, db):
-            kept: dict[int, Extent] = {}
+            topic_extents: dict[int, Extent] = {}
             for key, extent in _extents_of_topics(txn, db, self._saved):
                 if extent.entry_index in damaged:
-                    kept[extent.entry_index] = extent
+                    topic_extents[extent.entry_index] = extent
                     headers = {**(extent.extra_headers or {}), LOST: WHY}
                     put(txn, db.extents, key, msgpack.packb(extent._replace(extra_headers=headers)))
+
             for index in damaged:
-                if (of := kept.get(index)) is None:
+                if (topic_extent := topic_extents.get(index)) is None:
                     txn.delete(INDEX.pack(index), db=db.log)
                     continue
-                payload = pack_payload([b""] * of.total, None if of.plain else [None] * of.total)
-                txn.put(INDEX.pack(index), encode(Entry(index, 0, of.stamp_ms, 0, 0, Noop(), payload)), db=db.log)
+                payload = pack_payload(
+                    [b""] * topic_extent.total, None if topic_extent.plain else [None] * topic_extent.total
+                )
+                txn.put(
+                    INDEX.pack(index), encode(Entry(index, 0, topic_extent.stamp_ms, 0, 0, Noop(), payload)), db=db.log
+                )
 
 
 def _extents_of_topics(txn: Any, db: Any, saved: SavedState) -> list[tuple[bytes, Extent]]:
@@ -206,12 +218,12 @@ def _extents_of_topics(txn: Any, db: Any, saved: SavedState) -> list[tuple[bytes
 
 def _of_cut(cut: int, raws: list[tuple[int, bytes]]) -> list[Damaged]:
     """Describe the messages that are lost because they are in intact log entries after the damaged entry `cut`."""
-    found: list[Damaged] = []
+    losses: list[Damaged] = []
     for index, raw in raws:
         if index > cut and is_sound(index, raw):
             command = decode(index, raw).command
             append = AppendMessages(*command.append) if isinstance(command, Call) else command
             if isinstance(append, AppendMessages):
-                why = f"it follows log entry {cut}, which is damaged"
-                found.append(Damaged("log", index, "messages", append.queue, None, append.count, why))
-    return found
+                reason = f"it follows log entry {cut}, which is damaged"
+                losses.append(Damaged("log", index, "messages", append.queue, None, append.count, reason))
+    return losses

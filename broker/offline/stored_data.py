@@ -33,29 +33,30 @@ class StoredData:
     has been deleted. `moment_ms` is the wall-clock time at which the last entry was written.
     """
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, directory: Path) -> None:
         """Open the directory. Raises InUse if a broker is using it, and StartError for other problems."""
-        self.folder = folder
-        check_data(folder)
-        refuse_other_host(folder)
+        self.folder = directory
+        check_data(directory)
+        refuse_other_host(directory)
         with ExitStack() as stack:
-            _lock_out_brokers(folder, stack)
-            check_readable(folder)
+            _lock_out_brokers(directory, stack)
+            check_readable(directory)
             try:
-                env = stack.enter_context(lmdb.open(str(folder), readonly=True, lock=False, max_dbs=16))
+                env = stack.enter_context(lmdb.open(str(directory), readonly=True, lock=False, max_dbs=16))
                 self._dbs = {name: _table(env, table) for name, table in zip(Tables._fields, TABLES, strict=True)}
                 self._txn: Any = stack.enter_context(env.begin())
             except lmdb.Error as error:
-                raise cannot_open(folder, error) from error
+                raise cannot_open(directory, error) from error
+
             if self._dbs["state"] is None or self._dbs["log"] is None:
                 raise StartError(
-                    f"the data in {folder} was never used", "give the data directory of a node, or a backup"
+                    f"the data in {directory} was never used", "give the data directory of a node, or a backup"
                 )
-            refuse_unknown(self._txn, self._dbs["state"], folder)
+            refuse_unknown(self._txn, self._dbs["state"], directory)
             try:
                 self._read_state()
             except (CorruptRow, CorruptEntry) as error:
-                raise StartError(f"{folder}: {error}", list_damage(folder)) from error
+                raise StartError(f"{directory}: {error}", list_damage(directory)) from error
             self.close = stack.pop_all().close
 
     def _read_state(self) -> None:
@@ -67,6 +68,7 @@ class StoredData:
         self.floor = log_floor(self._txn, self._dbs["state"])
         meta = full_meta(msgpack.unpackb(self.state.get(b"meta", b"\x80")))
         self._journaled = entries_behind(self._txn, self._dbs["state"], self.folder)
+
         stamp_ms = meta.get("stamp_ms", 0)
         cursor = self._txn.cursor(self._dbs["log"])
         if last := max(self._journaled, default=INDEX.unpack(cursor.key())[0] if cursor.last() else 0):
@@ -107,32 +109,32 @@ class StoredData:
 
 
 @contextmanager
-def opened(folder: Path) -> Iterator[StoredData]:
+def opened(directory: Path) -> Iterator[StoredData]:
     """Open the data in a directory, or a temporary copy if a broker is using it. Raises StartError."""
     with ExitStack() as stack:
         try:
-            data = StoredData(folder)
+            data = StoredData(directory)
         except InUse:
             copy = Path(stack.enter_context(TemporaryDirectory(prefix="penstock-copy-")), "data")
-            back_up(folder, copy)
+            back_up(directory, copy)
             data = StoredData(copy)
         stack.callback(data.close)
         yield data
 
 
-def _lock_out_brokers(folder: Path, stack: ExitStack) -> None:
+def _lock_out_brokers(directory: Path, stack: ExitStack) -> None:
     """Lock the directory so that no broker can start, or raise InUse if one is running.
 
     File systems without locks are ignored, because no broker can run safely on them anyway.
     """
-    for path in (folder, folder / LOCK):
+    for path in (directory, directory / LOCK):
         with suppress(FileNotFoundError):
             descriptor = os.open(path, os.O_RDONLY)
             stack.callback(os.close, descriptor)
             try:
                 fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
             except BlockingIOError as error:
-                raise InUse(f"a broker uses {folder}", "make a copy: penstock backup") from error
+                raise InUse(f"a broker uses {directory}", "make a copy: penstock backup") from error
             except OSError:
                 continue
 

@@ -163,27 +163,31 @@ class Group:
             candidates = self._chosen(extents, next_offset, now_ms, only)
         else:
             candidates = self._candidates(extents, next_offset, now_ms, numbers, joins_blocked)
-        steps = BLOCKED_MAX
+
+        steps_left = BLOCKED_MAX
         for extent, start, stop, item in candidates:
             if joins_blocked and item is None and self.keys is not None and self._block(self.keys, extent, start, stop):
-                if not (steps := steps - 1):  # The primary pulls again, so that no command takes long.
+                if not (steps_left := steps_left - 1):  # The primary pulls again, so that no command takes long.
                     break
                 continue
-            each = extent.size // extent.count or 1
-            some = min(stop - start, count, max(size_max // each, 0 if pieces else 1))
-            if self.keys is not None and some:
-                some = 1
+
+            average_size = extent.size // extent.count or 1
+            take_count = min(stop - start, count, max(size_max // average_size, 0 if pieces else 1))
+            if self.keys is not None and take_count:
+                take_count = 1
                 is_free = self.keys.claim(extent.key_of(start), start)
                 if not is_free or (numbers is not None and self.kinds.number_at(start) not in numbers):
                     self._set_aside(start, item, READY if is_free else BLOCKED)
                     continue
-            if some == 0:
+            if take_count == 0:
                 break
-            end = start + some
+
+            end = start + take_count
             if count_wait is not None:
                 since_ms = extent.stamp_ms if item is None else self._ready_since(extent, item)
                 if since_ms is not None:
-                    count_wait(now_ms - since_ms, some)
+                    count_wait(now_ms - since_ms, take_count)
+
             if item is None:
                 self._skip_in_cursor(start, end)
                 span = Span(start, end, 1, 0)
@@ -194,9 +198,10 @@ class Group:
                 pieces[-1] = extent, pieces[-1][1]._replace(end=end)
             else:
                 pieces.append((extent, span))
-            count -= some
-            size_max -= some * each
-            self.leased += some
+
+            count -= take_count
+            size_max -= take_count * average_size
+            self.leased += take_count
             ranges_max -= 1
             if count <= 0 or size_max <= 0 or ranges_max <= 0:
                 break
@@ -217,14 +222,15 @@ class Group:
         end = start + 1
         if key is None or keys.owner_of(key) in (None, start):
             return False
+
         stop = min(stop, (start | BLOCKED_RUN - 1) + 1)
         while end < stop and extent.key_of(end) == key:
             end += 1
         item = PendingRange(start, end, 0, 0, 0, BLOCKED, NEVER)
-        before = self.pending.at(start - 1)
-        if keys.block(key, start, end) and before is not None and before[2:] == item[2:]:
-            self.pending.remove(before)
-            item = item._replace(first=before.first)
+        previous = self.pending.at(start - 1)
+        if keys.block(key, start, end) and previous is not None and previous[2:] == item[2:]:
+            self.pending.remove(previous)
+            item = item._replace(first=previous.first)
         self.pending.put(item)
         self.cursor = end
         return True
@@ -240,8 +246,8 @@ class Group:
         for first, count in only:
             end = min(first + count, next_offset)
             self.move_cursor(next_offset)
-            while (found := next(self.waiting_between(first, end), None)) is not None:
-                start, first, item = found
+            while (waiting := next(self.waiting_between(first, end), None)) is not None:
+                start, first, item = waiting
                 if item is None or self.pending.is_ready(item, now_ms):
                     extent = extents.at(start)
                     first = min(first, extent.end)
@@ -281,6 +287,7 @@ class Group:
                         continue
                     extent = extents.at(item.first)
                     yield extent, item.first, min(item.end, extent.end), item
+
         # In a queue ordered by key, `grant` must also see the jobs that the pull does not accept, because they hold up
         # their keys.
         searched = numbers if self.keys is None else None
@@ -291,12 +298,18 @@ class Group:
                 # Too many messages already wait for their ordering key or for another consumer, so look at no further
                 # new messages.
                 fresh = next_offset
-            plain = self._next_plain(fresh, now_ms, kinds) if pending.total else None
-            if plain is not None and plain.is_over(now_ms):
-                pending.skip_expired(plain)
-            elif plain is not None:
-                extent = extents.at(plain.first)
-                yield extent, plain.first, min(plain.end, extent.end), plain
+
+            item_without_priority = self._next_plain(fresh, now_ms, kinds) if pending.total else None
+            if item_without_priority is not None and item_without_priority.is_over(now_ms):
+                pending.skip_expired(item_without_priority)
+            elif item_without_priority is not None:
+                extent = extents.at(item_without_priority.first)
+                yield (
+                    extent,
+                    item_without_priority.first,
+                    min(item_without_priority.end, extent.end),
+                    item_without_priority,
+                )
             elif fresh < next_offset:
                 extent = extents.at(fresh)
                 yield extent, fresh, self._fresh_end(fresh, min(extent.end, next_offset), searched), None
@@ -338,8 +351,8 @@ class Group:
 
     def _fresh_end(self, first: int, end: int, numbers: Numbers | None) -> int:
         """Return the end, at most `end`, of the run of never-delivered messages that starts at `first`."""
-        for others in (self.ended, self.skipped):
-            if others.total and (start := others.next_start(first)) is not None:
+        for excluded in (self.ended, self.skipped):
+            if excluded.total and (start := excluded.next_start(first)) is not None:
                 end = min(end, start)
         return end if numbers is None else next(self.kinds.within(first, end, numbers))[1]
 
@@ -386,8 +399,8 @@ class Group:
         if only:
             return [
                 (extent, Span(start, stop, 0, 0) if item is None else Span(start, stop, item.attempt, item.failures))
-                for first, some in only
-                for low, high, item in self.waiting_between(first, first + some)
+                for first, range_count in only
+                for low, high, item in self.waiting_between(first, first + range_count)
                 for extent, start, stop in extents.between(low, high)
             ]
         pieces: list[Piece] = []
@@ -411,7 +424,7 @@ class Group:
         first = fresh[0][0] if fresh else next_offset
         pending = self.pending
         ready = pending.first_ready(now_ms, count, self.kinds.numbers if numbers is None else numbers)
-        ranked = [(delivery_order(it, first, pending.clock), it.span) for it in ready]
+        ranked = [(delivery_order(item, first, pending.clock), item.span) for item in ready]
         ranked += [((0, 2, 0, start), Span(start, end, 0, 0)) for start, end in fresh]
         return [span for _, span in sorted(ranked)]
 
@@ -455,9 +468,9 @@ class Group:
 
     def count_leased(self, user: int, count: int) -> None:
         """Add `count`, which may be negative, to the number of messages that a user has leased."""
-        held = self.leased_by.pop(user, 0) + count
-        if held:
-            self.leased_by[user] = held
+        total = self.leased_by.pop(user, 0) + count
+        if total:
+            self.leased_by[user] = total
 
     def finish(self, first: int, end: int) -> bool:
         """Mark messages as finished, after the caller has removed them from their lease or from `pending`.
@@ -468,6 +481,7 @@ class Group:
             self.pending.shares.note_finished(first, end)
         if self.kinds.unfinished is not None:
             self.kinds.unfinished.subtract(self.kinds.count([(first, end)]))
+
         ended = self.ended
         if first == self.floor and not ended.total:
             self.floor = end
@@ -475,6 +489,7 @@ class Group:
             ended.add(first, end)
             if ended.start == self.floor:
                 self.floor = ended.pop_first()[1]
+
         if self.cursor < self.floor:
             self.cursor = self.floor
         if self.suspects is not None:
@@ -541,8 +556,8 @@ class Group:
     def lowest_waiting(self, next_offset: int) -> int | None:
         """Return the lowest offset that is neither leased nor finished, or None."""
         fresh = next(self.fresh(next_offset), None)
-        found = [offset for offset in (self.pending.lowest(), fresh[0] if fresh else None) if offset is not None]
-        return min(found, default=None)
+        offsets = [offset for offset in (self.pending.lowest(), fresh[0] if fresh else None) if offset is not None]
+        return min(offsets, default=None)
 
     def take_all_waiting(self, next_offset: int, leased: list[Span]) -> int:
         """Finish all messages that are not leased, and return their number.
@@ -555,6 +570,7 @@ class Group:
         self.skipped = RangeSet()
         self.ended = RangeSet(RangeSet((span.first, span.end) for span in leased).gaps(self.floor, next_offset))
         self.cursor = next_offset
+
         if self.ended and self.ended.start == self.floor:
             self.floor = self.ended.pop_first()[1]
         if self.suspects is not None:
@@ -571,6 +587,7 @@ class Group:
         if offset <= self.floor:
             return
         first = self.floor
+
         for item in list(takewhile(lambda item: item.first < offset, self.pending.ranges())):
             self.pending.cut(item, item.first, min(item.end, offset))
         self.ended.cut_below(offset)
@@ -579,6 +596,7 @@ class Group:
         if self.ended and self.ended.start == offset:
             self.floor = self.ended.pop_first()[1]
         self.cursor = max(self.cursor, self.floor)
+
         if self.suspects is not None:
             self._forget_suspects(self.suspects, [(0, self.floor)])
         if self.keys is not None:

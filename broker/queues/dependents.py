@@ -23,7 +23,7 @@ Child = tuple[int, int]  # A batch of jobs that waits for other jobs, identified
 class WaitingBatch(NamedTuple):
     """A batch of jobs that waits for its parents.
 
-    The batch ends at offset `end`, and `left` of its parents are unfinished. `due_ms` is its own due time, or 0.
+    The batch ends at offset `end`, and `unfinished` counts its unfinished parents. `due_ms` is its own due time, or 0.
     """
 
     end: int
@@ -50,8 +50,8 @@ class ParentEnd(NamedTuple):
 class AwaitedRange(NamedTuple):
     """A range of parent jobs that a batch of dependent jobs waits for.
 
-    `left` is how many of the parents were unfinished when the batch was last notified. `times` is how often the batch
-    listed the range among its parents.
+    `unfinished` is how many of the parents were unfinished when the batch was last notified. `times` is how often the
+    batch listed the range among its parents.
     """
 
     left: int
@@ -83,76 +83,88 @@ class Dependents:
     def __bool__(self) -> bool:
         return bool(self.awaited.values)
 
-    def add(self, first: int, end: int, child: Child, left: int) -> None:
-        """Record that the batch `child` waits for the jobs [first, end), of which `left` are unfinished."""
+    def add(self, first: int, end: int, child: Child, unfinished: int) -> None:
+        """Record that the batch `child` waits for the jobs [first, end). `unfinished` counts the unfinished ones."""
         key = (first, end, *child)
-        known = self.awaited.values.get(key)
-        if known is None:
-            self._index(key, lambda first, end: left)
-        self.awaited.put(key, AwaitedRange(left, 1 if known is None else known.times + 1))
+        awaited_range = self.awaited.values.get(key)
+        if awaited_range is None:
+            self._index(key, lambda first, end: unfinished)
+        self.awaited.put(key, AwaitedRange(unfinished, 1 if awaited_range is None else awaited_range.times + 1))
 
-    def _index(self, key: Key, left: Callable[[int, int], int]) -> None:
-        first, end = found = key[0], key[1]
+    def _index(self, key: Key, count_unfinished: Callable[[int, int], int]) -> None:
+        first, end = job_range = key[0], key[1]
         if end - first == 1:
             self._by_offset.setdefault(first, []).append(key)
             return
-        if found not in self._children:
-            self._children[found], self._left[found] = set(), left(first, end)
-            self._ranges.add(found)
-        self._children[found].add(key)
+        if job_range not in self._children:
+            self._children[job_range], self._left[job_range] = set(), count_unfinished(first, end)
+            self._ranges.add(job_range)
+        self._children[job_range].add(key)
 
     def ended(self, first: int, end: int, status: str, queue: str = "") -> list[ParentEnd]:
         """Record that the jobs [first, end) of `queue` have finished, and return notices for waiting batches."""
-        ends: list[tuple[Key, ParentEnd]] = []
-        failed = status != JobStatus.DONE
-        ones = self._by_offset
-        for offset in range(first, end) if end - first < len(ones) else [it for it in ones if first <= it < end]:
-            ends += [(key, self._notice_for(key, 0, failed)) for key in ones.pop(offset, ())]
-        for found in self._ranges.overlapping(first, end):
-            left = self._left[found] = self._left[found] - (min(found[1], end) - max(found[0], first))
-            if failed or not left:
-                ends += [(key, self._notice_for(key, left, failed)) for key in self._children[found]]
-            if not left:
-                del self._children[found], self._left[found]
-                self._ranges.remove(found)
-        if failed and queue:
-            ends = [(key, it._replace(cause=cause_of(queue, max(first, key[0]), status))) for key, it in ends]
-        return [parent_end for _, parent_end in sorted(ends)]
+        notices: list[tuple[Key, ParentEnd]] = []
+        has_failed = status != JobStatus.DONE
+        by_offset = self._by_offset
+
+        for offset in (
+            range(first, end)
+            if end - first < len(by_offset)
+            else [offset for offset in by_offset if first <= offset < end]
+        ):
+            notices += [(key, self._notice_for(key, 0, has_failed)) for key in by_offset.pop(offset, ())]
+
+        for job_range in self._ranges.overlapping(first, end):
+            unfinished = self._left[job_range] = self._left[job_range] - (
+                min(job_range[1], end) - max(job_range[0], first)
+            )
+            if has_failed or not unfinished:
+                notices += [(key, self._notice_for(key, unfinished, has_failed)) for key in self._children[job_range]]
+            if not unfinished:
+                del self._children[job_range], self._left[job_range]
+                self._ranges.remove(job_range)
+
+        if has_failed and queue:
+            notices = [
+                (key, notice._replace(cause=cause_of(queue, max(first, key[0]), status))) for key, notice in notices
+            ]
+        return [parent_end for _, parent_end in sorted(notices)]
 
     def waiting_for(self, offset: int) -> list[Child]:
         """Return the batches that wait for the unfinished job at `offset`. Some may have been cancelled since."""
-        keys = [key for found in self._ranges.overlapping(offset, offset + 1) for key in self._children[found]]
+        keys = [key for job_range in self._ranges.overlapping(offset, offset + 1) for key in self._children[job_range]]
         return sorted({(key[2], key[3]) for key in (*keys, *self._by_offset.get(offset, ()))})
 
-    def _notice_for(self, key: Key, left: int, failed: bool) -> ParentEnd:
+    def _notice_for(self, key: Key, unfinished: int, has_failed: bool) -> ParentEnd:
         """Build the `ParentEnd` that tells a waiting batch of jobs that some of its parent jobs have finished.
 
-        `left` is the number of jobs in the awaited range that are still unfinished.
+        `unfinished` is the number of jobs in the awaited range that are still unfinished.
         """
-        known = self.awaited.values[key]
-        if left:
-            self.awaited.put(key, known._replace(left=left))
+        awaited_range = self.awaited.values[key]
+        if unfinished:
+            self.awaited.put(key, awaited_range._replace(left=unfinished))
         else:
             self.awaited.pop(key)
-        return ParentEnd(key[2], key[3], (known.left - left) * known.times, failed)
+        return ParentEnd(key[2], key[3], (awaited_range.left - unfinished) * awaited_range.times, has_failed)
 
     def take_all(self) -> list[tuple[Child, int]]:
         """Remove all waiting batches, and return them with the number of this queue's jobs that they wait for."""
-        found = Counter[Child]()
-        for key, known in self.awaited.values.items():
-            found[key[2], key[3]] += known.left * known.times
+        counts = Counter[Child]()
+        for key, awaited_range in self.awaited.values.items():
+            counts[key[2], key[3]] += awaited_range.left * awaited_range.times
+
         self.awaited.clear()
         self._by_offset.clear()
         self._children.clear()
         self._left.clear()
         self._ranges = RangeIndex()
-        return sorted(found.items())
+        return sorted(counts.items())
 
-    def restore(self, left: Callable[[int, int], int]) -> None:
+    def restore(self, count_unfinished: Callable[[int, int], int]) -> None:
         """Load the waiting batches from the last checkpoint.
 
-        `left` returns the number of unfinished jobs in a range.
+        `count_unfinished` returns the number of unfinished jobs in a range.
         """
         self.awaited.restore()
         for key in self.awaited.values:
-            self._index(key, left)
+            self._index(key, count_unfinished)

@@ -38,19 +38,19 @@ class Extents:
     def append(self, extent: Extent) -> None:
         self._rows.put(number(extent.first), extent)
 
-    def replace(self, before: Extent, extent: Extent) -> None:
+    def replace(self, old_extent: Extent, extent: Extent) -> None:
         self._last = None
-        self._rows.put(number(extent.first), extent, before)
+        self._rows.put(number(extent.first), extent, old_extent)
 
     def at(self, offset: int) -> Extent:
         """Return the `Extent` that says which log entry holds the message at `offset`. The message must still exist."""
         last = self._last
         if last is not None and last.first <= offset < last.first + last.count:
             return last
-        found = self._rows.over(offset)
-        assert found is not None, (self.queue_id, offset)
-        self._last = found
-        return found
+        extent = self._rows.over(offset)
+        assert extent is not None, (self.queue_id, offset)
+        self._last = extent
+        return extent
 
     def between(self, start: int, end: int) -> Iterator[tuple[Extent, int, int]]:
         """Split the messages [start, end) by the log entry that holds them, yielding (extent, first, end)."""

@@ -89,23 +89,24 @@ class FairShares:
         """Examine some new jobs, and return whether all have been examined. `leases` may include other queues'."""
         queue = self._queue
         group = self._group
-        left = SCAN_MAX
+        budget = SCAN_MAX
         for start, stop in group.ended.gaps(max(self._seen, group.floor), queue.next):
             for key, first, end in self._keys(start, stop):
-                if left <= 0:
+                if budget <= 0:
                     self._seen = first
                     return False
                 tenant = self.tenants.get(key) or self.tenants.setdefault(key, Tenant(key, self._level_ms))
                 tenant.unfinished += end - first
-                left -= 1 + self._add_hints(tenant, first, end, now_ms)
+                budget -= 1 + self._add_hints(tenant, first, end, now_ms)
         self._seen = queue.next
+
         if not self._has_leases:
             self._has_leases = True
             for lease in leases:
                 if lease.group is group:
                     self.note_leased(lease)
             # The accounts of an earlier primary are unknown, so let the tenants with few jobs go first.
-            for tenant in sorted(self.tenants.values(), key=lambda each: each.unfinished):
+            for tenant in sorted(self.tenants.values(), key=lambda tenant: tenant.unfinished):
                 self._enqueue(tenant)
         return True
 
@@ -177,7 +178,7 @@ class FairShares:
     # -- what the state machine reports ------------------------------------------------------------------------------
 
     def note_pending(self, item: PendingRange) -> None:
-        """Note that jobs were put back, or that they no longer wait for their parents."""
+        """Record that jobs were put back, or that they no longer wait for their parents."""
         if item.first >= self._seen or item.due_ms < READY:
             return
         self._hints += 1
@@ -202,11 +203,13 @@ class FairShares:
         """
         if not self._has_leases:
             return
+
         count = sum([span.end - span.first for span in spans])
         elapsed_ms = now_ms - self._settled_ms.pop(lease.id, lease.since_ms)
         if lease.spans and lease.spans is not spans:
             self._settled_ms[lease.id] = now_ms - (elapsed_ms if runs is None else 0)
         records = sorted([Run(*fields) for fields in runs or ()], key=lambda run: -run.first)
+
         for span in sorted(spans):
             for tenant, first, end in self._known(span.first, span.end):
                 while records and records[-1].first + records[-1].count <= first:
@@ -223,10 +226,10 @@ class FairShares:
     def _charge(self, tenant: Tenant, offset: int, count: int, took_ms: float) -> None:
         kind = self._group.kinds.between(offset, offset + 1)
         needs = kind_of(None if isinstance(kind, tuple) else kind).needs
-        each_ms = max(LEAST_MS, took_ms * (needs.ranks or 1) * (needs.cores or 1) / count)
-        tenant.used_ms += each_ms * count
-        tenant.each_ms = each_ms if tenant.each_ms is None else (tenant.each_ms + each_ms) / 2
-        self._each_ms += (each_ms - self._each_ms) / 8
+        job_ms = max(LEAST_MS, took_ms * (needs.ranks or 1) * (needs.cores or 1) / count)
+        tenant.used_ms += job_ms * count
+        tenant.each_ms = job_ms if tenant.each_ms is None else (tenant.each_ms + job_ms) / 2
+        self._each_ms += (job_ms - self._each_ms) / 8
 
     def note_finished(self, first: int, end: int) -> None:
         for tenant, start, stop in self._known(first, end):
@@ -242,7 +245,7 @@ class FairShares:
             self._delayed = [], []
 
     def can_follow(self, lease: Lease) -> bool:
-        """Return whether this index is complete enough to note a new lease, which another primary may have chosen."""
+        """Return whether this index is complete enough to record a new lease, which another primary may have chosen."""
         return self._has_leases and lease.spans[-1].end <= self._seen
 
     @property
@@ -264,43 +267,55 @@ class FairShares:
         """
         self._hints = 0
         self._ripen(now_ms)
-        most = self._queue.options.max_leased_per_tenant
+
+        leased_max = self._queue.options.max_leased_per_tenant
         rivals = [
-            (self._account_ms(each, each.leased, now_ms), 0, at, each) for at, each in enumerate(self._busy.values())
+            (self._account_ms(tenant, tenant.leased, now_ms), 0, index, tenant)
+            for index, tenant in enumerate(self._busy.values())
         ]
         heapify(rivals)
         self.work += len(rivals)
+
         picks = list[Pick]()
-        taken = dict[Key, int]()
-        called = list[tuple[float, int, Tenant]]()
+        chosen_counts = dict[Key, int]()
+        popped_turns = list[tuple[float, int, Tenant]]()
         portion = max(1, count // max(1, len(self.tenants)))
-        passed = dict[Key, int]()
+        pass_counts = dict[Key, int]()
+
         while count > 0 and len(picks) < ranges_max:
             if self._turns and not (rivals and rivals[0][0] < self._turns[0][0]):
                 entry = heappop(self._turns)
                 if entry[1] != (tenant := entry[2]).turn:
                     continue
-                called.append(entry)
+                popped_turns.append(entry)
             elif rivals:
                 tenant = heappop(rivals)[-1]
             else:
                 break
+
             self.work += 1
-            held = tenant.leased + taken.get(tenant.key, 0)
-            allowed = min(count, portion if rivals or self._turns else count, count if most is None else most - held)
+            job_count = tenant.leased + chosen_counts.get(tenant.key, 0)
+            allowed = min(
+                count,
+                portion if rivals or self._turns else count,
+                count if leased_max is None else leased_max - job_count,
+            )
             pick = self._pick(tenant, allowed, numbers, now_ms) if allowed > 0 else None
             if pick is not None:
                 picks.append(pick)
-                some = pick.end - pick.first if admits is None or admits(pick) else 0
-                count -= some
-                taken[tenant.key] = taken.get(tenant.key, 0) + some
-                passed[tenant.key] = passed.get(tenant.key, 0) + (not some)
-                if passed[tenant.key] < PASSED_MAX:
-                    heappush(rivals, (self._account_ms(tenant, held + some, now_ms), 1, len(picks), tenant))
-            elif tenant.key not in taken:  # A tenant earns no credit while its jobs cannot run.
+                admitted_count = pick.end - pick.first if admits is None or admits(pick) else 0
+                count -= admitted_count
+                chosen_counts[tenant.key] = chosen_counts.get(tenant.key, 0) + admitted_count
+                pass_counts[tenant.key] = pass_counts.get(tenant.key, 0) + (not admitted_count)
+                if pass_counts[tenant.key] < PASSED_MAX:
+                    heappush(
+                        rivals, (self._account_ms(tenant, job_count + admitted_count, now_ms), 1, len(picks), tenant)
+                    )
+            elif tenant.key not in chosen_counts:  # A tenant earns no credit while its jobs cannot run.
                 tenant.used_ms = max(tenant.used_ms, self._level_ms)
-        for _, turn, tenant in called:
-            if tenant.lanes or tenant.key in taken:
+
+        for _, turn, tenant in popped_turns:
+            if tenant.lanes or tenant.key in chosen_counts:
                 heappush(self._turns, (tenant.used_ms, turn, tenant))
         return picks
 
@@ -312,11 +327,11 @@ class FairShares:
             if tenant.unfinished and self._group.waits(end - 1):
                 heappush(tenant.lanes.setdefault(lane, []), (first, end))
 
-    def _account_ms(self, tenant: Tenant, held: int, now_ms: int) -> float:
-        """Return a tenant's used time, plus the expected or elapsed time of the `held` jobs, whichever is longer."""
-        each_ms = tenant.each_ms or self._each_ms
+    def _account_ms(self, tenant: Tenant, job_count: int, now_ms: int) -> float:
+        """Return a tenant's used time, plus the expected or elapsed time of `job_count` jobs, whichever is longer."""
+        job_ms = tenant.each_ms or self._each_ms
         elapsed_ms = tenant.leased * now_ms - tenant.since_ms
-        return tenant.used_ms + max(elapsed_ms, tenant.leased * each_ms) + (held - tenant.leased) * each_ms
+        return tenant.used_ms + max(elapsed_ms, tenant.leased * job_ms) + (job_count - tenant.leased) * job_ms
 
     def has_due(self, now_ms: int) -> bool:
         """Return whether delayed jobs have become due that `choose` has had no time to examine."""
@@ -339,7 +354,9 @@ class FairShares:
     def _pick(self, tenant: Tenant, count: int, numbers: Numbers | None, now_ms: int) -> Pick | None:
         """Take a tenant's next ready jobs out of its hints: the highest priority first, and then the lowest offset."""
         while lanes := [
-            (lane[0], it[0], lane) for lane, it in tenant.lanes.items() if numbers is None or lane[1] in numbers
+            (lane[0], lane_hints[0], lane)
+            for lane, lane_hints in tenant.lanes.items()
+            if numbers is None or lane[1] in numbers
         ]:
             lane = min(lanes)[2]
             hints = tenant.lanes[lane]
@@ -348,20 +365,22 @@ class FairShares:
             is_ready = start < stop and (item is None or self._group.pending.is_ready(item, now_ms))
             # If the hint started with stale jobs, another hint may be next.
             if start > first:
-                rest = start
+                rest_start = start
             elif is_ready:
-                rest = min(stop, start + count)
+                rest_start = min(stop, start + count)
             else:
-                rest = stop
-            while hints and hints[0][0] < rest:  # Merge hints that overlap, so that no job is chosen twice.
+                rest_start = stop
+
+            while hints and hints[0][0] < rest_start:  # Merge hints that overlap, so that no job is chosen twice.
                 end = max(end, heappop(hints)[1])
-            if rest < end:
-                heappush(hints, (rest, end))
+            if rest_start < end:
+                heappush(hints, (rest_start, end))
             elif not hints:
                 del tenant.lanes[lane]
+
             self.work += 1
             if start == first and is_ready:
-                return Pick(tenant, lane, start, rest)
+                return Pick(tenant, lane, start, rest_start)
             if start == first and item is not None and not item.is_over(now_ms):
                 self._delay(item, start, stop)
         return None
@@ -371,40 +390,42 @@ class FairShares:
     def largest(self, count: int) -> list[Tenant]:
         """Return the tenants with the most unfinished jobs."""
         self.work += len(self.tenants) >> 3
-        return nlargest(count, self.tenants.values(), key=lambda each: each.unfinished)
+        return nlargest(count, self.tenants.values(), key=lambda tenant: tenant.unfinished)
 
     def before(self, key: Key, now_ms: int) -> list[Key]:
         """Return the tenants with waiting jobs whose turn comes before the next turn of `key`, in order."""
         self._ripen(now_ms)
-        most = self._queue.options.max_leased_per_tenant
+        leased_max = self._queue.options.max_leased_per_tenant
         self.work += len(self.tenants)
-        places = {
-            each.key: (self._account_ms(each, each.leased, now_ms), each.turn)
-            for each in self.tenants.values()
-            if each.key == key or (each.lanes and each.unfinished > each.leased and each.leased < (most or 1 << 62))
+        ranks = {
+            tenant.key: (self._account_ms(tenant, tenant.leased, now_ms), tenant.turn)
+            for tenant in self.tenants.values()
+            if tenant.key == key
+            or (tenant.lanes and tenant.unfinished > tenant.leased and tenant.leased < (leased_max or 1 << 62))
         }
-        return sorted((other for other, place in places.items() if place < places[key]), key=places.__getitem__)
+        return sorted((other_key for other_key, rank in ranks.items() if rank < ranks[key]), key=ranks.__getitem__)
 
     def ahead(self, offset: int) -> tuple[int, bool]:
         """Return how many waiting jobs of the same tenant come before this job, and whether all were counted."""
         item = self._group.pending.at(offset)
         count = 0
-        left = SCAN_MAX
-        own = 0 if item is None else -item.priority
+        budget = SCAN_MAX
+        job_rank = 0 if item is None else -item.priority
+
         for (rank, _), hints in self.tenants[self.key_at(offset)].lanes.items():
-            counted = 0
-            if rank <= own:
+            counted_end = 0
+            if rank <= job_rank:
                 for first, end in sorted(hints[:SCAN_MAX]):
                     for start, stop, _ in self._group.waiting_between(
-                        max(first, counted), end if rank < own else min(end, offset)
+                        max(first, counted_end), end if rank < job_rank else min(end, offset)
                     ):
                         count = count + stop - start
-                        counted = stop
-                        left = left - 1
-                        if left <= 0:
+                        counted_end = stop
+                        budget = budget - 1
+                        if budget <= 0:
                             return count, False
-            left = 0 if rank <= own and len(hints) > SCAN_MAX else left
-        return count, left > 0
+            budget = 0 if rank <= job_rank and len(hints) > SCAN_MAX else budget
+        return count, budget > 0
 
 
 def _measured_ms(records: Sequence[Run], first: int, end: int) -> float:

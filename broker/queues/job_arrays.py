@@ -20,7 +20,7 @@ FEW: Final = 8  # A job that is in this many arrays leaves the finished arrays w
 
 
 class Array(NamedTuple):
-    """A job array with `left` unfinished jobs. If there are none, `ended_ms` is when the last job finished.
+    """A job array with `unfinished` jobs. If there are none, `ended_ms` is when the last job finished.
 
     The array stops when `lives` more of its jobs have died. If that is 0, it has no limit or has stopped already.
     """
@@ -80,11 +80,11 @@ class JobArrays:
     def along(self, first: int, end: int) -> Iterator[Members]:
         """Split the jobs [first, end) into ranges that belong to the same arrays, or to none."""
         while first < end:
-            found = self._members.next_over(first, end) if self._member_rows else None
-            if found is None or first < found.first:
-                found = Members(first, end if found is None else found.first, ())
-            yield Members(first, min(end, found.end), found.ids)
-            first = found.end
+            members = self._members.next_over(first, end) if self._member_rows else None
+            if members is None or first < members.first:
+                members = Members(first, end if members is None else members.first, ())
+            yield Members(first, min(end, members.end), members.ids)
+            first = members.end
 
     def ended_by(self, stamp_ms: int, limit: int) -> tuple[list[int], int]:
         """Return the ids of up to `limit` arrays that had finished by this time, and the next end if there are none."""
@@ -93,22 +93,28 @@ class JobArrays:
 
     # -- writing ------------------------------------------------------------------------------------------------------
 
-    def add(self, id: int, user: int, jobs: Iterable[Range], stamp_ms: int, left: Callable[[int, int], int]) -> None:
-        """Add jobs to an array, and create the array if needed. `left` counts the unfinished jobs in a range."""
-        before = self.get(id)
-        ranges, unfinished = ([], 0) if before is None else ([*before.jobs], before.left)
-        for first, end, ids in (part for some in jobs for part in self.along(*some) if id not in part.ids):
-            others = ids if len(ids) < FEW else [other for other in ids if self[other].left]
-            self._assign(Members(first, end, (*others, id)))
-            unfinished += left(first, end) + self.purged.count_between(first, end)
+    def add(
+        self, id: int, user: int, jobs: Iterable[Range], stamp_ms: int, count_unfinished: Callable[[int, int], int]
+    ) -> None:
+        """Add jobs to an array, and create it if needed. `count_unfinished` counts the unfinished jobs in a range."""
+        old_array = self.get(id)
+        ranges, unfinished = ([], 0) if old_array is None else ([*old_array.jobs], old_array.left)
+        for first, end, ids in (part for job_range in jobs for part in self.along(*job_range) if id not in part.ids):
+            other_ids = ids if len(ids) < FEW else [other_id for other_id in ids if self[other_id].left]
+            self._assign(Members(first, end, (*other_ids, id)))
+            unfinished += count_unfinished(first, end) + self.purged.count_between(first, end)
             ranges.append((ranges.pop()[0] if ranges and ranges[-1][1] == first else first, end))
-        self._replace(id, before, Array(user, tuple(ranges), unfinished, stamp_ms, before.lives if before else 0))
+        self._replace(
+            id, old_array, Array(user, tuple(ranges), unfinished, stamp_ms, old_array.lives if old_array else 0)
+        )
 
-    def add_retries(self, first: int, end: int, by: int, stamp_ms: int, left: Callable[[int, int], int]) -> None:
-        """Add the retries of the jobs [first, end), which are `by` offsets later, to the arrays of these jobs."""
+    def add_retries(
+        self, first: int, end: int, shift: int, stamp_ms: int, count_unfinished: Callable[[int, int], int]
+    ) -> None:
+        """Add the retries of the jobs [first, end), which are `shift` offsets later, to the arrays of these jobs."""
         for part in self.along(first, end):
             for id in part.ids:
-                self.add(id, self[id].user, [(part.first + by, part.end + by)], stamp_ms, left)
+                self.add(id, self[id].user, [(part.first + shift, part.end + shift)], stamp_ms, count_unfinished)
 
     def finish(self, first: int, end: int, stamp_ms: int) -> None:
         """Record that the jobs [first, end) have finished."""
@@ -131,23 +137,25 @@ class JobArrays:
 
     def finish_purged(self, stamp_ms: int) -> None:
         """Record that the next few of the `purged` jobs have finished."""
-        for first, end, _ in [*islice((part for some in self.purged for part in self.along(*some)), STEP_MAX)]:
+        for first, end, _ in [
+            *islice((part for job_range in self.purged for part in self.along(*job_range)), STEP_MAX)
+        ]:
             self.purged.cut_below(end)
             self.finish(first, end, stamp_ms)
 
     def forget(self, ids: Iterable[int]) -> None:
         """Remove up to STEP_MAX ranges from the front of these finished arrays, and delete the empty arrays."""
-        room = STEP_MAX
+        budget = STEP_MAX
         for id in ids:
             if (array := self.get(id)) is None or array.left:
                 continue
-            for place, (first, end) in enumerate(array.jobs):
+            for index, (first, end) in enumerate(array.jobs):
                 for part in self.along(first, end):
-                    if not room:
-                        self._replace(id, array, array._replace(jobs=((part.first, end), *array.jobs[place + 1 :])))
+                    if not budget:
+                        self._replace(id, array, array._replace(jobs=((part.first, end), *array.jobs[index + 1 :])))
                         return
-                    room -= 1
-                    self._assign(part._replace(ids=tuple(other for other in part.ids if other != id)))
+                    budget -= 1
+                    self._assign(part._replace(ids=tuple(other_id for other_id in part.ids if other_id != id)))
             self._arrays.remove(number(id), array)
             self.count -= 1
 
@@ -158,15 +166,16 @@ class JobArrays:
         for rows, count in ((self._arrays, arrays), (self._members, members)):
             if count:
                 rows.sweep(count)
+
         self.count = self.count - arrays
         self._member_rows = self._member_rows - members
         self.unfinished = 0
         return bool(self.count or self._member_rows)
 
-    def _replace(self, id: int, before: Array | None, array: Array) -> None:
-        self._arrays.put(number(id), array, before)
-        self.count += before is None
-        self.unfinished += bool(array.left) - bool(before and before.left)
+    def _replace(self, id: int, old_array: Array | None, array: Array) -> None:
+        self._arrays.put(number(id), array, old_array)
+        self.count += old_array is None
+        self.unfinished += bool(array.left) - bool(old_array and old_array.left)
 
     def _assign(self, part: Members) -> None:
         """Store the arrays of one of the ranges that `along` has yielded."""

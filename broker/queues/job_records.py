@@ -78,14 +78,14 @@ class JobRecords:
     def along(self, first: int, end: int) -> Iterator[tuple[int, int, JobRecord | None]]:
         """Yield (first, end, record or None) for each part of the jobs [first, end) that shares a record."""
         while first < end:
-            found = self._next(first, end)
-            if found is None or first < found.first:
-                stop = end if found is None else found.first
+            record = self._next(first, end)
+            if record is None or first < record.first:
+                stop = end if record is None else record.first
                 yield first, stop, None
                 first = stop
-            if found is not None:
-                stop = min(end, found.end)
-                yield first, stop, found
+            if record is not None:
+                stop = min(end, record.end)
+                yield first, stop, record
                 first = stop
 
     def all(self) -> Iterator[JobRecord]:
@@ -97,16 +97,16 @@ class JobRecords:
     def change(self, first: int, end: int, change: Change) -> None:
         """Apply `change` to the records of the jobs [first, end), creating records for jobs that have none."""
         while first < end:
-            found = self._next(first, end)
-            if found is None:
+            record = self._next(first, end)
+            if record is None:
                 self._put(change(JobRecord(first, end)))
                 return
-            if first < found.first:
-                self._put(change(JobRecord(first, found.first)))
-                first = found.first
-            stop = min(end, found.end)
-            self._cut(found, first, stop)
-            self._put(change(found._replace(first=first, end=stop)))
+            if first < record.first:
+                self._put(change(JobRecord(first, record.first)))
+                first = record.first
+            stop = min(end, record.end)
+            self._cut(record, first, stop)
+            self._put(change(record._replace(first=first, end=stop)))
             first = stop
 
     def drop(self, first: int, end: int) -> None:
@@ -123,17 +123,17 @@ class JobRecords:
         self.dropped_values = []
         while self.to_drop:
             first, end = self.to_drop.pop()
-            while first < end and (found := self._next(first, end)) is not None:
+            while first < end and (record := self._next(first, end)) is not None:
                 if rows >= DROP_MAX:
                     self.to_drop.append((first, end))
                     return True
-                stop = min(end, found.end)
-                self._cut(found, max(first, found.first), stop)
+                stop = min(end, record.end)
+                self._cut(record, max(first, record.first), stop)
                 first = stop
                 rows += 1
-                if found.saved is not None:
-                    self.dropped_values.append(found.saved)
-                    rows += len(found.saved.names)
+                if record.saved is not None:
+                    self.dropped_values.append(record.saved)
+                    rows += len(record.saved.names)
         return False
 
     def _cut(self, record: JobRecord, first: int, end: int) -> None:
@@ -178,10 +178,10 @@ class JobRecords:
 
 def with_failure(failure: Failure, error: bytes) -> Change:
     """Return a function that adds a failed attempt to a job record."""
-    kept = error if len(error) <= ERROR_KEPT_MAX else b""
+    stored_error = error if len(error) <= ERROR_KEPT_MAX else b""
 
     def change(record: JobRecord) -> JobRecord:
-        return record._replace(failures=(*record.failures, failure)[-FAILURES_MAX:], error=kept)
+        return record._replace(failures=(*record.failures, failure)[-FAILURES_MAX:], error=stored_error)
 
     return change
 
@@ -200,25 +200,25 @@ def with_run(run: StoredRun) -> Change:
     """Return a function that adds a run to a job record, in place of an earlier report of the same attempt."""
 
     def change(record: JobRecord) -> JobRecord:
-        others = [each for each in record.runs if each.attempt != run.attempt]
-        saved_us = sum(each.saved_us for each in record.runs if each.attempt == run.attempt)
-        return record._replace(runs=(*others, run._replace(saved_us=run.saved_us or saved_us))[-FAILURES_MAX:])
+        other_runs = [earlier_run for earlier_run in record.runs if earlier_run.attempt != run.attempt]
+        saved_us = sum(earlier_run.saved_us for earlier_run in record.runs if earlier_run.attempt == run.attempt)
+        return record._replace(runs=(*other_runs, run._replace(saved_us=run.saved_us or saved_us))[-FAILURES_MAX:])
 
     return change
 
 
-def with_retry(queue: str | None, by: int, taken: dict[int, SavedValues] | None = None) -> Change:
-    """Return a change that marks a dead job as resubmitted to `queue`, at its old offset plus `by`.
+def with_retry(queue: str | None, shift: int, moved_values: dict[int, SavedValues] | None = None) -> Change:
+    """Return a change that marks a dead job as resubmitted to `queue`, at its old offset plus `shift`.
 
-    If `taken` is a dictionary, the job's saved values are moved into it, keyed by the old offset. Otherwise they stay
-    with the dead job.
+    If `moved_values` is a dictionary, the job's saved values are moved into it, keyed by the old offset. Otherwise they
+    stay with the dead job.
     """
 
     def change(record: JobRecord) -> JobRecord:
-        if taken is not None and record.saved is not None:
-            taken[record.first] = record.saved
+        if moved_values is not None and record.saved is not None:
+            moved_values[record.first] = record.saved
             record = record._replace(saved=None)
-        return record._replace(again=(queue, by))
+        return record._replace(again=(queue, shift))
 
     return change
 
@@ -228,12 +228,12 @@ def with_saved(saved: SavedValues | None) -> Change:
     return lambda record: record._replace(saved=saved, interruptions=0)
 
 
-def with_interruption(found: list[JobRecord]) -> Change:
-    """Return a function that counts an interruption in a job record and appends the changed record to `found`."""
+def with_interruption(records: list[JobRecord]) -> Change:
+    """Return a function that counts an interruption in a job record and appends the changed record to `records`."""
 
     def change(record: JobRecord) -> JobRecord:
-        found.append(record._replace(interruptions=record.interruptions + 1))
-        return found[-1]
+        records.append(record._replace(interruptions=record.interruptions + 1))
+        return records[-1]
 
     return change
 
@@ -242,13 +242,13 @@ def with_lines(lines: list[str]) -> Change:
     """Return a function that appends log lines to a job record, dropping the oldest lines to stay within the limits."""
 
     def change(record: JobRecord) -> JobRecord:
-        kept = [*record.lines, *lines]
-        size = sum(map(_size, kept))
+        all_lines = [*record.lines, *lines]
+        size = sum(map(_size, all_lines))
         first = 0
-        while len(kept) - first > LINES_MAX or size > LINES_BYTES_MAX:
-            size -= _size(kept[first])
+        while len(all_lines) - first > LINES_MAX or size > LINES_BYTES_MAX:
+            size -= _size(all_lines[first])
             first += 1
-        return record._replace(lines=tuple(kept[first:]), dropped=record.dropped + first)
+        return record._replace(lines=tuple(all_lines[first:]), dropped=record.dropped + first)
 
     return change
 

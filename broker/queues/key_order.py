@@ -76,8 +76,11 @@ class KeyOrder:
         owned = self._owned
         if not owned:
             return []
-        inside = end - first < len(owned)
-        offsets: Iterable[int] = range(first, end) if inside else sorted(it for it in owned if first <= it < end)
+
+        is_range_smaller = end - first < len(owned)
+        offsets: Iterable[int] = (
+            range(first, end) if is_range_smaller else sorted(offset for offset in owned if first <= offset < end)
+        )
         freed: list[str] = []
         for offset in offsets:
             key = owned.pop(offset, None)
@@ -116,12 +119,12 @@ class KeyOrder:
 
     def keep_only(self, offsets: Iterable[int]) -> None:
         """Forget the ordering keys of all messages except those at `offsets`, because the rest have finished."""
-        kept = [(offset, self._owned[offset]) for offset in offsets if offset in self._owned]
+        owners = [(offset, self._owned[offset]) for offset in offsets if offset in self._owned]
         self._owner.clear()
         self._owned.clear()
         self._blocked.clear()
         self.ranges = 0
-        for offset, key in kept:
+        for offset, key in owners:
             self._own(key, offset)
 
     def pack(self) -> list[tuple[str, int, list[Stored]]]:
@@ -132,10 +135,12 @@ class KeyOrder:
 
     @staticmethod
     def unpack(packed: Iterable[tuple[str, int, Sequence[Stored]]]) -> KeyOrder:
-        made = KeyOrder()
+        order = KeyOrder()
         for key, owner, blocked in packed:
-            made._own(key, owner)
+            order._own(key, owner)
             if blocked:
-                made._blocked[key] = sorted((it, it + 1) if isinstance(it, int) else it for it in blocked)
-                made.ranges += len(blocked)
-        return made
+                order._blocked[key] = sorted(
+                    (stored, stored + 1) if isinstance(stored, int) else stored for stored in blocked
+                )
+                order.ranges += len(blocked)
+        return order

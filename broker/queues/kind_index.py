@@ -102,16 +102,16 @@ class KindIndex:
         """The numbers of all job kinds in the queue, which are their indexes in `names`."""
         return range(len(self.names))
 
-    def numbers_of(self, wanted: Wanted) -> tuple[int, ...] | None:
+    def numbers_of(self, job_filter: Wanted) -> tuple[int, ...] | None:
         """Return the indexes in `names` of the job kinds that a pull accepts, or None if it accepts them all."""
-        if wanted is ALL:
+        if job_filter is ALL:
             return None
-        if wanted in self._numbers:
-            return self._numbers[wanted]
+        if job_filter in self._numbers:
+            return self._numbers[job_filter]
         if len(self._numbers) >= NUMBERS_MAX:
             self._numbers.clear()
-        found = tuple([at for at, name in enumerate(self.names) if wanted.accepts(name)])
-        self._numbers[wanted] = numbers = None if len(found) == len(self.names) else found
+        accepted = tuple([number for number, name in enumerate(self.names) if job_filter.accepts(name)])
+        self._numbers[job_filter] = numbers = None if len(accepted) == len(self.names) else accepted
         return numbers
 
     def rounded(self, kinds: JobKinds) -> JobKinds:
@@ -119,67 +119,74 @@ class KindIndex:
 
         Rounding makes similar jobs share a kind. The primary puts the result into the command that it logs.
         """
-        known = {*self.names}
-        new = {name: name for name in _each(kinds) if name not in known}
-        for most, steps in ROUNDED:
-            if len(known) + len({*new.values()} - known) <= most:
+        existing = {*self.names}
+        replacements = {name: name for name in _each(kinds) if name not in existing}
+        for kinds_limit, steps in ROUNDED:
+            if len(existing) + len({*replacements.values()} - existing) <= kinds_limit:
                 break
-            new = {name: name if isinstance(name, tuple) else with_round_memory(name, steps) for name in new}
+            replacements = {
+                name: name if isinstance(name, tuple) else with_round_memory(name, steps) for name in replacements
+            }
         if isinstance(kinds, tuple) and kinds:
-            return tuple([new.get(name, name) for name in kinds])  # type: ignore[misc]  # no kind of a batch is a tuple
-        return new.get(kinds, kinds)
+            return tuple([replacements.get(name, name) for name in kinds])  # type: ignore[misc]  # no kind of a batch is a tuple
+        return replacements.get(kinds, kinds)
 
     def check_room(self, kinds: JobKinds, unfinished: Ranges, user: int, protocol: int) -> None:
         """Raise InvalidArgument if new jobs would exceed the number of job kinds allowed per queue or per user."""
-        most, user_most = kinds_max(protocol)
-        each = {*_each(kinds)}
-        count = len(each.difference(self.names))
-        own = self.users.count(user) if user else 0
-        if not count or (len(self.names) + count <= most and own + count <= user_most):
+        queue_max, user_max = kinds_max(protocol)
+        batch_kinds = {*_each(kinds)}
+        new_count = len(batch_kinds.difference(self.names))
+        user_count = self.users.count(user) if user else 0
+        if not new_count or (len(self.names) + new_count <= queue_max and user_count + new_count <= user_max):
             return
-        unused = self._unused(unfinished, each)
+
+        unused = self._unused(unfinished, batch_kinds)
         used = len(self.names) - len(unused)
-        if used + count > most:
+        if used + new_count > queue_max:
             raise InvalidArgument(
-                f"the queue has jobs of {used} kinds, and these would add {count} more",
-                f"a queue takes jobs of {most} kinds at a time, counting each mix of task, needs and time limit: "
+                f"the queue has jobs of {used} kinds, and these would add {new_count} more",
+                f"a queue takes jobs of {queue_max} kinds at a time, counting each mix of task, needs and time limit: "
                 "use another queue, or wait until some are done",
             )
-        own -= [self.users[number] for number in unused].count(user)
-        if user and own + count > user_most:
+
+        user_count -= [self.users[number] for number in unused].count(user)
+        if user and user_count + new_count > user_max:
             raise InvalidArgument(
-                f"the queue has jobs of {own} kinds that you have added, and these would add {count} more",
-                f"a queue takes jobs of {most} kinds at a time, counting each mix of task, needs and time limit, "
-                f"and one user may add {user_most}: use another queue, or wait until some are done",
+                f"the queue has jobs of {user_count} kinds that you have added, and these would add {new_count} more",
+                f"a queue takes jobs of {queue_max} kinds at a time, counting each mix of task, needs and time limit, "
+                f"and one user may add {user_max}: use another queue, or wait until some are done",
             )
 
-    def _unused(self, unfinished: Ranges, coming: AbstractSet[JobKinds]) -> list[int]:
-        """Return the indexes in `names` of the job kinds that no unfinished job and no new job (`coming`) has."""
+    def _unused(self, unfinished: Ranges, new_kinds: AbstractSet[JobKinds]) -> list[int]:
+        """Return the indexes in `names` of the job kinds that no unfinished job and no new job (`new_kinds`) has."""
         used: set[int] = set()
         for first, end in unfinished:
             for start in range(first & -BLOCK, end, BLOCK):
                 block = self.blocks.values.get((start >> BLOCK_BITS,))
                 used.update((0,) if block is None else block[max(0, first - start) : end - start])
-        return [number for number in self.numbers if number not in used and self.names[number] not in coming]
+        return [number for number in self.numbers if number not in used and self.names[number] not in new_kinds]
 
-    def _numbers_for(self, each: Sequence[JobKinds], unfinished: Ranges, user: int, most: int) -> dict[JobKinds, int]:
-        """Map each job kind in `each` to its index in `names`, adding the kinds that are new on behalf of `user`."""
-        new = [name for name in dict.fromkeys(each) if name not in self.names]
-        if new:
+    def _numbers_for(
+        self, batch_kinds: Sequence[JobKinds], unfinished: Ranges, user: int, queue_max: int
+    ) -> dict[JobKinds, int]:
+        """Map each of `batch_kinds` to its index in `names`, adding the kinds that are new on behalf of `user`."""
+        new_kinds = [name for name in dict.fromkeys(batch_kinds) if name not in self.names]
+        if new_kinds:
             self._numbers.clear()
-        unused = self._unused(unfinished, {*each}) if len(self.names) + len(new) > most else []
-        for name in new:
+
+        unused = self._unused(unfinished, {*batch_kinds}) if len(self.names) + len(new_kinds) > queue_max else []
+        for name in new_kinds:
             if unused:
                 number = unused.pop()
                 self.names[number] = name
                 self.users[number] = user
-            elif len(self.names) < most:
+            elif len(self.names) < queue_max:
                 self.names.append(name)
                 self.users.append(user)
             elif UNKNOWN not in self.names:
                 self.names.append(UNKNOWN)
                 self.users.append(0)
-        return {name: self.names.index(name if name in self.names else UNKNOWN) for name in {*each}}
+        return {name: self.names.index(name if name in self.names else UNKNOWN) for name in {*batch_kinds}}
 
     # -- messages ----------------------------------------------------------------------------------------------------
 
@@ -199,12 +206,16 @@ class KindIndex:
 
         `unfinished` gives the offset ranges of the earlier jobs that have not finished.
         """
-        each = _each(kinds)
-        known = self._numbers_for(each, unfinished, user, kinds_max(protocol)[0])
-        numbers = bytes([known[name] for name in each]) if len(each) > 1 else bytes([known[each[0]]]) * count
-        if any(known.values()):
-            for at in range(0, count, BLOCK):
-                self._write(first + at, numbers[at : at + BLOCK])
+        batch_kinds = _each(kinds)
+        number_by_kind = self._numbers_for(batch_kinds, unfinished, user, kinds_max(protocol)[0])
+        numbers = (
+            bytes([number_by_kind[name] for name in batch_kinds])
+            if len(batch_kinds) > 1
+            else bytes([number_by_kind[batch_kinds[0]]]) * count
+        )
+        if any(number_by_kind.values()):
+            for index in range(0, count, BLOCK):
+                self._write(first + index, numbers[index : index + BLOCK])
         if self.unfinished is not None:
             self.unfinished.update(numbers)
 
@@ -213,14 +224,14 @@ class KindIndex:
 
         They may fall into two blocks.
         """
-        place = first & BLOCK - 1
-        for key, start, some in (
-            (first >> BLOCK_BITS, place, numbers[: BLOCK - place]),
-            ((first >> BLOCK_BITS) + 1, 0, numbers[BLOCK - place :]),
+        position = first & BLOCK - 1
+        for key, start, chunk in (
+            (first >> BLOCK_BITS, position, numbers[: BLOCK - position]),
+            ((first >> BLOCK_BITS) + 1, 0, numbers[BLOCK - position :]),
         ):
-            if some.strip(b"\0"):
+            if chunk.strip(b"\0"):
                 block = self.blocks.values.get((key,)) or bytearray(BLOCK)
-                block[start : start + len(some)] = some
+                block[start : start + len(chunk)] = chunk
                 self.blocks.put((key,), block)
 
     def number_at(self, offset: int) -> int:
@@ -232,8 +243,8 @@ class KindIndex:
         """Return the task and resource needs of the messages [first, end), in the format of `AppendMessages.kinds`."""
         if len(self.names) == 1:
             return self.names[0]
-        found = [self.names[self.number_at(offset)] for offset in range(first, end)]
-        return found[0] if found.count(found[0]) == len(found) else tuple(found)  # type: ignore[arg-type]  # UNKNOWN may be among them
+        names = [self.names[self.number_at(offset)] for offset in range(first, end)]
+        return names[0] if names.count(names[0]) == len(names) else tuple(names)  # type: ignore[arg-type]  # UNKNOWN may be among them
 
     def count(self, ranges: Ranges) -> dict[int, int]:
         """Count the unfinished messages in these offset ranges by job kind.
@@ -243,20 +254,22 @@ class KindIndex:
         blocks = self.blocks.values
         if not blocks:
             return {0: sum([end - first for first, end in ranges])}
+
         numbers = bytearray()
         for first, end in ranges:
             while first < end:
-                place = first & BLOCK - 1
+                position = first & BLOCK - 1
                 stop = min(end, (first & -BLOCK) + BLOCK)
                 block = blocks.get((first >> BLOCK_BITS,))
-                numbers += bytes(stop - first) if block is None else block[place : place + stop - first]
+                numbers += bytes(stop - first) if block is None else block[position : position + stop - first]
                 first = stop
+
         counts: dict[int, int] = {}
         # There are few job kinds, so one `replace` pass per kind is faster than a Python loop over the messages.
         while numbers:
-            others = numbers.replace(numbers[:1], b"")
-            counts[numbers[0]] = len(numbers) - len(others)
-            numbers = others
+            remaining = numbers.replace(numbers[:1], b"")
+            counts[numbers[0]] = len(numbers) - len(remaining)
+            numbers = remaining
         return counts
 
     def within(self, first: int, end: int, numbers: Numbers) -> Iterator[tuple[int, int]]:
@@ -274,8 +287,8 @@ class KindIndex:
                 if 0 in numbers:
                     yield first, stop
             else:
-                for found in pattern.finditer(block, first - start, stop - start):
-                    yield start + found.start(), start + found.end()
+                for match in pattern.finditer(block, first - start, stop - start):
+                    yield start + match.start(), start + match.end()
             first = stop
 
     def drop_below(self, floor: int, next_offset: int) -> None:

@@ -56,10 +56,10 @@ class Lease:
         parts = self.split(ranges)
         if parts is None:
             return None
-        taken, self.spans = parts
+        removed, self.spans = parts
         if self.running:
             self.running = self.running.difference(*[range(first, first + count) for first, count in ranges])
-        return taken
+        return removed
 
     def split(self, ranges: tuple[tuple[int, int], ...]) -> tuple[list[Span], list[Span]] | None:
         """Divide the leased messages into two lists: those in `ranges` and the rest. The lease itself is not changed.
@@ -69,36 +69,37 @@ class Lease:
         spans = self.spans
         if len(ranges) == 1 and len(spans) == 1 and ranges[0] == (spans[0].first, spans[0].end - spans[0].first):
             return spans, []
-        left = list(spans)
-        taken: list[Span] = []
+
+        remaining = list(spans)
+        selected: list[Span] = []
         for first, count in ranges:
             end = first + count
             while first < end:
-                at = bisect_right(left, first, key=itemgetter(0)) - 1
-                if at < 0 or left[at].end <= first:
+                index = bisect_right(remaining, first, key=itemgetter(0)) - 1
+                if index < 0 or remaining[index].end <= first:
                     return None
-                span = left[at]
+                span = remaining[index]
                 stop = min(end, span.end)
-                rests = [span._replace(end=first)] if span.first < first else []
+                remainders = [span._replace(end=first)] if span.first < first else []
                 if stop < span.end:
-                    rests.append(span._replace(first=stop))
-                left[at : at + 1] = rests
-                taken.append(span._replace(first=first, end=stop))
+                    remainders.append(span._replace(first=stop))
+                remaining[index : index + 1] = remainders
+                selected.append(span._replace(first=first, end=stop))
                 first = stop
-        return taken, left
+        return selected, remaining
 
     def missing(self, ranges: tuple[tuple[int, int], ...]) -> Iterator[tuple[int, int]]:
         """Yield the parts of `ranges` that the lease does not hold, as (first, count)."""
         spans = self.spans
         for first, count in ranges:
             end = first + count
-            at = max(0, bisect_right(spans, first, key=itemgetter(0)) - 1)
+            index = max(0, bisect_right(spans, first, key=itemgetter(0)) - 1)
             while first < end:
-                if at < len(spans) and spans[at].first <= first:
-                    first = max(first, spans[at].end)
-                    at += 1
+                if index < len(spans) and spans[index].first <= first:
+                    first = max(first, spans[index].end)
+                    index += 1
                     continue
-                stop = end if at == len(spans) else min(end, spans[at].first)
+                stop = end if index == len(spans) else min(end, spans[index].first)
                 yield first, stop - first
                 first = stop
 

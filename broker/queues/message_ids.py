@@ -62,17 +62,17 @@ class MessageIds:
     def put(self, id: str, known_id: KnownId) -> None:
         """Store a deduplication id, replacing any older message's entry for the same id."""
         key = _key(id)
-        before = self._ids.get(key) if self.count else None
-        self.count += before is None
-        self._ids.put(key, known_id, before)
+        old_entry = self._ids.get(key) if self.count else None
+        self.count += old_entry is None
+        self._ids.put(key, known_id, old_entry)
 
     def remove(self, id: str) -> None:
         """Forget a deduplication id."""
         key = _key(id)
-        before = self._ids.get(key) if self.count else None
-        if before is not None:
+        old_entry = self._ids.get(key) if self.count else None
+        if old_entry is not None:
             self.count -= 1
-            self._ids.remove(key, before)
+            self._ids.remove(key, old_entry)
 
     def overdue(self, now_ms: int, limit: int) -> list[str]:
         """Return up to `limit` deduplication ids that may have expired (`recheck_ms` has passed).

@@ -94,18 +94,18 @@ def shared_properties(extent: Extent, keeps_parents: bool = False) -> dict[str, 
 
     With `keeps_parents`, the property `after` stays, so that the results of the parents are kept for a retry.
     """
-    lost = ("expires_ms", "ids") if keeps_parents else ("expires_ms", "ids", "after")
-    return {name: value for name, value in (extent.properties or {}).items() if name not in lost} or None
+    dropped = ("expires_ms", "ids") if keeps_parents else ("expires_ms", "ids", "after")
+    return {name: value for name, value in (extent.properties or {}).items() if name not in dropped} or None
 
 
 def parents_in(properties: dict[str, Any] | None) -> dict[tuple[str, str], list[tuple[int, int]]]:
     """Return the parents of a batch as (first, end) ranges, by the name and the incarnation of their queue."""
-    found: dict[tuple[str, str], list[tuple[int, int]]] = {}
+    parents: dict[tuple[str, str], list[tuple[int, int]]] = {}
     if properties is not None and "after" in properties:
         incarnations = dict(properties.get(INCARNATIONS, ()))
         for name, first, count in properties["after"]:
-            found.setdefault((name, incarnations.get(name, "")), []).append((first, first + count))
-    return found
+            parents.setdefault((name, incarnations.get(name, "")), []).append((first, first + count))
+    return parents
 
 
 class Outcome(NamedTuple):
@@ -115,7 +115,7 @@ class Outcome(NamedTuple):
     count: int  # type: ignore[assignment]
     entry_index: int
     start: int  # The index of the first job's result or error in the log entry's payload, or -1 if there is none.
-    each: bool  # True if each job has its own result in the log entry, and False if all jobs share one result or error.
+    each: bool  # True if each job has its own result in the log entry, and False if all share one result or error.
     status: str
     reason: str
     attempt: int
@@ -132,13 +132,13 @@ class Outcome(NamedTuple):
 
     def part(self, first: int, end: int) -> Outcome:
         """Return the part of this outcome that covers the jobs [first, end)."""
-        by = first - self.first
+        shift = first - self.first
         return self._replace(
             first=first,
             count=end - first,
-            start=self.start + by if self.each else self.start,
-            dead_offset=self.dead_offset + by if self.dead_offset >= 0 else -1,
-            message=self.message and (self.message[0], self.message[1] + by, self.message[2]),
+            start=self.start + shift if self.each else self.start,
+            dead_offset=self.dead_offset + shift if self.dead_offset >= 0 else -1,
+            message=self.message and (self.message[0], self.message[1] + shift, self.message[2]),
         )
 
 

@@ -67,7 +67,7 @@ class MessageSizes:
     def add(self, extent: Extent, sizes: Sequence[int]) -> None:
         """Record the size of each message of an extent. The size of a finished message must be 0."""
         totals = [*accumulate(sizes, initial=0)]
-        if totals != [extent.size * at // extent.count for at in range(extent.count + 1)]:
+        if totals != [extent.size * index // extent.count for index in range(extent.count + 1)]:
             self._rows.put(number(extent.first), totals)
         self.measured.add(extent.first, extent.end)
         self.end = max(self.end, extent.end)

@@ -54,17 +54,19 @@ class OutcomeCounts:
 
     def pack(self) -> list[tuple[str, list[int], list[int]]]:
         """Return (status, block numbers, job count per block) for each status, in a deterministic order."""
-        found = [(status, sorted(blocks)) for status, blocks in sorted(self.blocks.items()) if blocks]
-        return [(status, numbers, [self.blocks[status][number] for number in numbers]) for status, numbers in found]
+        block_numbers = [(status, sorted(blocks)) for status, blocks in sorted(self.blocks.items()) if blocks]
+        return [
+            (status, numbers, [self.blocks[status][number] for number in numbers]) for status, numbers in block_numbers
+        ]
 
     @staticmethod
     def unpack(packed: Any) -> OutcomeCounts:
         """Rebuild the counts from the result of `pack`."""
-        made = OutcomeCounts()
+        result = OutcomeCounts()
         for status, numbers, counts in packed:
-            made.blocks[status] = dict(zip(numbers, counts, strict=True))
-            made.totals[status] = sum(counts)
-        return made
+            result.blocks[status] = dict(zip(numbers, counts, strict=True))
+            result.totals[status] = sum(counts)
+        return result
 
 
 class Place(NamedTuple):
@@ -88,7 +90,9 @@ def _step_of(raw: bytes) -> Step:
 
 def _packed(step: Step) -> bytes:
     """Pack a step. The last two fields are omitted if they are unused, so that earlier releases can read the row."""
-    packed: bytes = msgpack.packb([it if it.runs else it[:-1] if it.message else it[:-2] for it in step.values()])
+    packed: bytes = msgpack.packb(
+        [outcome if outcome.runs else outcome[:-1] if outcome.message else outcome[:-2] for outcome in step.values()]
+    )
     return packed
 
 
@@ -139,17 +143,17 @@ class Outcomes:
 
     def at(self, offset: int) -> Outcome | None:
         """Return the outcome that covers the job at `offset`, or None if there is none or it was forgotten."""
-        place = self._places.over(offset)
-        if place is None:
+        locator = self._places.over(offset)
+        if locator is None:
             return None
-        parts = self._kept(self._outcome_of(place))
+        parts = self._kept(self._outcome_of(locator))
         return next((part for part in parts if part.first <= offset < part.first + part.count), None)
 
-    def _outcome_of(self, place: Place) -> Outcome:
-        """Return the stored outcome of the jobs in `place`, including any jobs that have since been forgotten."""
-        step = self._steps.get(number(place.entry_index))
-        assert step is not None, place
-        return step[place.first]
+    def _outcome_of(self, locator: Place) -> Outcome:
+        """Return the stored outcome of the jobs in `locator`, including any jobs that have since been forgotten."""
+        step = self._steps.get(number(locator.entry_index))
+        assert step is not None, locator
+        return step[locator.first]
 
     def step_of(self, offset: int) -> int:
         """Return the index of the log entry that finished the job at `offset`, or 0.
@@ -157,8 +161,8 @@ class Outcomes:
         Sort jobs by this index before reading many outcomes, so that each entry's outcomes are read from disk only
         once.
         """
-        place = self._places.over(offset)
-        return 0 if place is None else place.entry_index
+        locator = self._places.over(offset)
+        return 0 if locator is None else locator.entry_index
 
     def _kept(self, outcome: Outcome) -> Iterator[Outcome]:
         """Yield the parts of an outcome that have not been forgotten."""
@@ -171,18 +175,18 @@ class Outcomes:
 
     def between(self, first: int, end: int = OFFSET_MAX) -> Iterator[Outcome]:
         """Yield the outcomes of the jobs [first, end) in offset order."""
-        before = self._places.over(first)
-        if before is not None:
-            yield from self._kept_between(before, first, end)
-            first = before.end
+        first_locator = self._places.over(first)
+        if first_locator is not None:
+            yield from self._kept_between(first_locator, first, end)
+            first = first_locator.end
         if first < end:
-            for _, place in self._places.scan(number(first), number(end)):
-                yield from self._kept_between(place, first, end)
+            for _, locator in self._places.scan(number(first), number(end)):
+                yield from self._kept_between(locator, first, end)
 
-    def _kept_between(self, place: Place, first: int, end: int) -> Iterator[Outcome]:
+    def _kept_between(self, locator: Place, first: int, end: int) -> Iterator[Outcome]:
         """Yield the parts of an outcome that are within [first, end) and have not been forgotten."""
-        outcome = self._outcome_of(place)
-        if place.first >= first and place.end <= end and place.entry_index not in self.forgotten:
+        outcome = self._outcome_of(locator)
+        if locator.first >= first and locator.end <= end and locator.entry_index not in self.forgotten:
             yield outcome
             return
         for part in self._kept(outcome):
@@ -219,16 +223,16 @@ class Outcomes:
         # Use binary search: the log entries are ordered by time, and none of these jobs finished before the first of
         # them was submitted. Imported outcomes are not ordered by time, but they come before all others, in offset
         # order.
-        before = self.floor
-        behind = lowest.entry_index
-        while behind - before > 1:
-            middle = (before + behind) // 2
+        low = self.floor
+        high = lowest.entry_index
+        while high - low > 1:
+            middle = (low + high) // 2
             key, step = next(self._steps.scan(number(middle), limit=1))
             if next(iter(step.values())).stamp_ms >= lowest.submitted_ms:
-                behind = middle
+                high = middle
             else:
-                before = min(int.from_bytes(key, "big"), behind - 1)
-        return before
+                low = min(int.from_bytes(key, "big"), high - 1)
+        return low
 
     def after(self, entry_index: int) -> Iterator[tuple[int, list[Outcome]]]:
         """Yield (log index, outcomes) for each log entry after `entry_index` that finished jobs.
@@ -255,22 +259,23 @@ class Outcomes:
         self.floor = entry_index
         self.forgotten.pop(entry_index, None)
 
-    def forget(self, some: Iterable[Outcome]) -> list[int]:
+    def forget(self, outcomes: Iterable[Outcome]) -> list[int]:
         """Forget these outcomes, and return the log indexes to which the steps that became empty referred."""
         changed: dict[int, RangeSet] = {}
-        for outcome in some:
+        for outcome in outcomes:
             changed[outcome.entry_index] = forgotten = self.forgotten.setdefault(outcome.entry_index, RangeSet())
             forgotten.add(outcome.first, outcome.first + outcome.count)
             self.counts.add(outcome, -1)
-        gone: list[int] = []
+
+        released_indexes: list[int] = []
         for entry_index, forgotten in changed.items():
             step = self._steps.get(number(entry_index))
             assert step is not None, entry_index
-            if forgotten.total == sum([each.count for each in step.values()]):
+            if forgotten.total == sum([outcome.count for outcome in step.values()]):
                 del self.forgotten[entry_index]
                 self._drop(entry_index, step)
-                gone += entries_of(entry_index, step.values())
-        return gone
+                released_indexes += entries_of(entry_index, step.values())
+        return released_indexes
 
     def _drop(self, entry_index: int, step: Step) -> None:
         self._steps.remove(number(entry_index), step)

@@ -91,9 +91,9 @@ class PendingMessages:
         self._delayed_counts: dict[int, int] = {}  # The number of delayed messages, keyed by due_ms >> BUCKET_BITS.
         # Like `_delayed_counts`, but only for messages that have failed before.
         self._failed_counts: dict[int, int] = {}
-        # Counts for `held_by_kind`. `_held` has the number of messages that wait for parent jobs or a due time, for
-        # each job kind number except 0, whose count is the remainder. `_held_until` counts the delayed messages among
-        # them, keyed by time bucket << NUMBER_BITS | job kind number.
+        # Counts for `count_unready_by_kind`. `_unready_counts` has the number of messages that wait for parent jobs or
+        # a due time, for each job kind number except 0, whose count is the remainder. `_unready_by_bucket` counts the
+        # delayed messages among them, keyed by time bucket << NUMBER_BITS | job kind number.
         self._held: Counter[int] = Counter()
         self._held_until: dict[int, int] = {}
         self.expiries = TimerQueue()
@@ -130,6 +130,7 @@ class PendingMessages:
         lane = self._lane_of(item)
         self._range_count += 1
         self._count(item, item.end - first)
+
         stale_max = 2 * self._range_count + STALE_MAX
         if due_ms == READY:
             heappush(self._ready_heaps.setdefault(lane, []), first)
@@ -141,6 +142,7 @@ class PendingMessages:
             timers.add(due_ms, first)
             if timers.count > stale_max:
                 timers.prune(lambda due_ms, first: self._if_due(due_ms, first, lane) is not None)
+
         if item.expires_ms:
             self.expiries.add(item.expires_ms, first)
             if self.expiries.count > stale_max:
@@ -172,8 +174,8 @@ class PendingMessages:
             self._count_held(item, count)
             bucket = item.due_ms >> BUCKET_BITS
             for counts in (self._delayed_counts, self._failed_counts) if item.failures else (self._delayed_counts,):
-                if left := counts.get(bucket, 0) + count:
-                    counts[bucket] = left
+                if new_count := counts.get(bucket, 0) + count:
+                    counts[bucket] = new_count
                 else:
                     del counts[bucket]
 
@@ -182,8 +184,8 @@ class PendingMessages:
             self._held[number] += count
             if item.due_ms != AWAITING_PARENTS:
                 key = item.due_ms >> BUCKET_BITS << NUMBER_BITS | number
-                if left := self._held_until.get(key, 0) + count:
-                    self._held_until[key] = left
+                if new_count := self._held_until.get(key, 0) + count:
+                    self._held_until[key] = new_count
                 else:
                     del self._held_until[key]
 
@@ -241,12 +243,12 @@ class PendingMessages:
 
     def next_undelayed(self, priority: int, numbers: Numbers) -> PendingRange | None:
         """Return the first undelayed range of messages with this priority and one of these job kinds, or None."""
-        found = None
+        earliest = None
         for lane in self._lanes(priority, numbers):
             item = self._next_undelayed(lane)
-            if item is not None and (found is None or item.first < found.first):
-                found = item
-        return found
+            if item is not None and (earliest is None or item.first < earliest.first):
+                earliest = item
+        return earliest
 
     def _next_undelayed(self, lane: int) -> PendingRange | None:
         heap = self._ready_heaps.get(lane)
@@ -264,21 +266,23 @@ class PendingMessages:
         item = self._earliest(self._timers, priority, now_ms, numbers)
         if not self._moments:
             return item
-        other = self._earliest(self._moments, priority, self.clock.moment(now_ms), numbers)
-        if item is None or other is None:
-            return item or other
-        return item if item.due_ms <= self.clock.stamp_ms(other.due_ms) else other
+        wall_clock_item = self._earliest(self._moments, priority, self.clock.moment(now_ms), numbers)
+        if item is None or wall_clock_item is None:
+            return item or wall_clock_item
+        return item if item.due_ms <= self.clock.stamp_ms(wall_clock_item.due_ms) else wall_clock_item
 
     def _earliest(
         self, by_lane: dict[int, TimerQueue], priority: int, now_ms: int, numbers: Numbers
     ) -> PendingRange | None:
-        found = None
+        earliest = None
         if by_lane:
             for lane in self._lanes(priority, numbers):
                 item = self._next_due(by_lane, lane, now_ms)
-                if item is not None and (found is None or (item.due_ms, item.first) < (found.due_ms, found.first)):
-                    found = item
-        return found
+                if item is not None and (
+                    earliest is None or (item.due_ms, item.first) < (earliest.due_ms, earliest.first)
+                ):
+                    earliest = item
+        return earliest
 
     def _next_due(self, by_lane: dict[int, TimerQueue], lane: int, now_ms: int) -> PendingRange | None:
         timers = by_lane.get(lane)
@@ -343,14 +347,14 @@ class PendingMessages:
 
     def next_due_ms(self, now_ms: int) -> int | None:
         """Return a time after `now_ms` that is no later than the next due time, or None if nothing is delayed."""
-        found = []
+        due_times = []
         for by_lane, present_ms in self._clocks(now_ms):
             for lane, timers in by_lane.items():
                 # This call is made only to discard the stale timers of messages that were already delivered.
                 self._next_due(by_lane, lane, present_ms)
                 if (due_ms := timers.next_ms(present_ms)) is not None:
-                    found.append(self.clock.stamp_ms(due_ms))
-        return min(found, default=None)
+                    due_times.append(self.clock.stamp_ms(due_ms))
+        return min(due_times, default=None)
 
     def _clocks(self, now_ms: int) -> tuple[tuple[dict[int, TimerQueue], int], ...]:
         """Return two pairs of (timers, current time): one in log time and one in wall-clock time."""
@@ -384,8 +388,8 @@ class PendingMessages:
 
     def delayed_at_first(self, now_ms: int) -> int:
         """Return the number of messages that are not due yet and have never failed."""
-        timed = self.delayed - sum(self._failed_counts.values())
-        return timed - self.due_count(now_ms) + self.due_count(now_ms, only_failed=True)
+        unfailed_count = self.delayed - sum(self._failed_counts.values())
+        return unfailed_count - self.due_count(now_ms) + self.due_count(now_ms, only_failed=True)
 
     @property
     def bucket_count(self) -> int:
@@ -402,10 +406,10 @@ class PendingMessages:
         """
         count = 0
         counts = self._failed_counts if only_failed else self._delayed_counts
-        for (by_lane, present_ms), least_ms in zip(self._clocks(now_ms), (0, MOMENT), strict=True):
-            least = least_ms >> BUCKET_BITS
+        for (by_lane, present_ms), first_ms in zip(self._clocks(now_ms), (0, MOMENT), strict=True):
+            first_bucket = first_ms >> BUCKET_BITS
             bucket = present_ms >> BUCKET_BITS
-            count += sum(some for number, some in counts.items() if least <= number < bucket)
+            count += sum(bucket_size for number, bucket_size in counts.items() if first_bucket <= number < bucket)
             if bucket in counts:
                 count += sum(self._due_in(timers, bucket, present_ms, only_failed) for timers in by_lane.values())
         return count
@@ -426,16 +430,21 @@ class PendingMessages:
 
         A message may still be counted for up to a second after it becomes due.
         """
-        least = MOMENT >> BUCKET_BITS
+        first_moment = MOMENT >> BUCKET_BITS
         stamp, moment = (present_ms >> BUCKET_BITS for _, present_ms in self._clocks(now_ms))
-        later = {bucket for bucket in self._delayed_counts if not (bucket < stamp or least <= bucket < moment)}
-        for key in [key for key in self._held_until if key >> NUMBER_BITS not in later]:
-            # Stop counting messages that have become due. When they are delivered later, their entry in `_held_until`
-            # goes negative, and the next call compensates for that.
+        future_buckets = {
+            bucket for bucket in self._delayed_counts if not (bucket < stamp or first_moment <= bucket < moment)
+        }
+        for key in [key for key in self._held_until if key >> NUMBER_BITS not in future_buckets]:
+            # Stop counting messages that have become due. When they are delivered later, their entry in
+            # `_unready_by_bucket` goes negative, and the next call compensates for that.
             self._held[key & NUMBER_MASK] -= self._held_until.pop(key)
-        held = Counter(self._held)
-        held[0] = self.awaiting_parents + sum([self._delayed_counts[bucket] for bucket in later]) - held.total()
-        return held
+
+        counts = Counter(self._held)
+        counts[0] = (
+            self.awaiting_parents + sum([self._delayed_counts[bucket] for bucket in future_buckets]) - counts.total()
+        )
+        return counts
 
     def ranges(self) -> Iterator[PendingRange]:
         """Yield all pending ranges in offset order."""
@@ -473,8 +482,10 @@ class PendingMessages:
                 if lane in by_lane
             ]
             for items in (ready, *due):
-                once = (item for item, _ in groupby(items))  # A range that was removed and put back is listed twice.
-                yield from islice((item for item in once if not item.is_over(now_ms)), count)
+                distinct = (
+                    item for item, _ in groupby(items)
+                )  # A range that was removed and put back is listed twice.
+                yield from islice((item for item in distinct if not item.is_over(now_ms)), count)
 
     def _in_order(self, timers: TimerQueue, lane: int, present_ms: int) -> Iterator[PendingRange]:
         return (item for pair in timers.in_order(present_ms) if (item := self._if_due(*pair, lane)) is not None)
