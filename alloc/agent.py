@@ -63,14 +63,16 @@ class Agent:
         Raise Conflict if another agent has taken over, or the client's error if the broker is down.
         """
         errors: dict[str, str] = {}  # Error messages, keyed by allocator name.
-        found = {name: records for name in self._records.names() if (records := self._read(name, errors))}
-        listings = {name: Listing(manager, self._jobs(name, found.values())) for name, manager in MANAGERS.items()}
-        for name, records in found.items():
+        allocators = {name: records for name in self._records.names() if (records := self._read(name, errors))}
+        listings = {name: Listing(manager, self._jobs(name, allocators.values())) for name, manager in MANAGERS.items()}
+
+        for name, records in allocators.items():
             listing = listings[records.settings.manager]
             with _recording_errors(name, errors):
                 self._serve(records, listing.jobs)
             if listing.error:
                 errors[name] = listing.error
+
         for name, message in errors.items():
             if self._reported[0].get(name) != message:
                 log.warning("%s: %s", name, message)
@@ -91,10 +93,17 @@ class Agent:
             return records
         return None
 
-    def _jobs(self, manager: str, found: Iterable[AllocatorRecords]) -> Jobs:
+    def _jobs(self, manager: str, allocators: Iterable[AllocatorRecords]) -> Jobs:
         """Return the names and ids of our batch jobs that `manager` may still list."""
-        allocations = [each for records in found if records.settings.manager == manager for each in records.allocations]
-        return {job_name(each.tag): _id_of(each) for each in allocations if _is_of_interest(each)}
+        allocations = [
+            allocation
+            for records in allocators
+            if records.settings.manager == manager
+            for allocation in records.allocations
+        ]
+        return {
+            job_name(allocation.tag): _id_of(allocation) for allocation in allocations if _is_of_interest(allocation)
+        }
 
     def _serve(self, records: AllocatorRecords, listing: Mapping[str, Listed] | None) -> None:
         name = records.name
@@ -102,37 +111,42 @@ class Agent:
         manager = MANAGERS[settings.manager]
         now_ms = _now_ms()
         check_program(manager.SUBMIT[0])
+
         decision = decide(records, self._records.seen(records, now_ms, listing))
-        before = {each.tag: each for each in records.allocations}
+        old_by_tag = {allocation.tag: allocation for allocation in records.allocations}
         allocations = [
-            self._clean_up(name, each) if before[each.tag].is_alive and not each.is_alive else each
-            for each in decision.allocations
+            self._clean_up(name, allocation)
+            if old_by_tag[allocation.tag].is_alive and not allocation.is_alive
+            else allocation
+            for allocation in decision.allocations
         ]
+
         self._records.write(self._lock, records, decision.learned, allocations)
-        failed = self._cancel(name, manager, [each.job for each in decision.cancel])
+        cancel_error = self._cancel(name, manager, [allocation.job for allocation in decision.cancel])
         for is_lasting in decision.submit:
             if not self._submit(records, is_lasting):
                 break  # The remaining submissions would fail too.
+
         self._records.forget(self._lock, name, decision.forget)
-        if settings.state in (REMOVED, ENDING) and not any(each.is_alive for each in allocations):
+        if settings.state in (REMOVED, ENDING) and not any(allocation.is_alive for allocation in allocations):
             self._records.remove(self._lock, records)
-        if failed:
-            raise failed
+        if cancel_error:
+            raise cancel_error
 
     def _cancel(self, name: str, manager: Manager, jobs: Sequence[str]) -> ManagerFailed | None:
         """Cancel batch jobs, up to IDS_MAX per command. Return the last error, or None.
 
         If one command fails, the remaining commands still run.
         """
-        failed = None
+        last_error = None
         for first in range(0, len(jobs), IDS_MAX):
-            some = jobs[first : first + IDS_MAX]
-            log.info("%s: cancelling %s", name, " ".join(some))
+            chunk = jobs[first : first + IDS_MAX]
+            log.info("%s: cancelling %s", name, " ".join(chunk))
             try:
-                run_program([manager.CANCEL, *some])
+                run_program([manager.CANCEL, *chunk])
             except ManagerFailed as error:
-                failed = error
-        return failed
+                last_error = error
+        return last_error
 
     def _submit(self, records: AllocatorRecords, is_lasting: bool) -> bool:
         """Store a new allocation's record and then submit it. Return whether the batch manager accepted it."""
@@ -140,13 +154,14 @@ class Agent:
         tag = secrets.token_hex(3)
         manager = MANAGERS[settings.manager]
         now_ms = _now_ms()
-        made = Allocation(tag, settings.nodes, settings.time_ms, now_ms, since_ms=now_ms, is_lasting=is_lasting)
-        made = replace(made, output=output_of(settings, tag), request=settings.request, user=self._user)
-        self._records.write(self._lock, records, learned, [made])
+        allocation = Allocation(tag, settings.nodes, settings.time_ms, now_ms, since_ms=now_ms, is_lasting=is_lasting)
+        allocation = replace(allocation, output=output_of(settings, tag), request=settings.request, user=self._user)
+        self._records.write(self._lock, records, learned, [allocation])
+
         variables: dict[str, str] = {}
         try:
             variables = connection_of(self._client, self._endpoints, settings, tag)
-            script = script_of(name, settings, made, manager, variables)
+            script = script_of(name, settings, allocation, manager, variables)
             job = manager.submit(script, run_program)
         except ManagerTimedOut as error:
             log.warning("%s: %s", name, error)
@@ -158,11 +173,12 @@ class Agent:
             if variables:
                 withdraw_token(self._client, tag)
             self._records.write(
-                self._lock, records, learned, [replace(made, reason=REFUSED, note=error.message[-NOTE_MAX:])]
+                self._lock, records, learned, [replace(allocation, reason=REFUSED, note=error.message[-NOTE_MAX:])]
             )
             return False
+
         log.info("%s: submitted %s as %s", name, tag, job)
-        self._records.write(self._lock, records, learned, [replace(made, state=WAITING, job=job)])
+        self._records.write(self._lock, records, learned, [replace(allocation, state=WAITING, job=job)])
         return True
 
     def _clean_up(self, name: str, allocation: Allocation) -> Allocation:
@@ -173,6 +189,7 @@ class Agent:
         # Assume that the allocation wrote no output. If it did, the end of the output replaces this note below.
         if allocation.reason == FAILED_START:
             allocation = replace(allocation, note=f"nothing was written to {path}: do the nodes see this directory?")
+
         try:
             with path.open("rb") as file:
                 size = file.seek(0, os.SEEK_END)
@@ -180,6 +197,7 @@ class Agent:
                 text = file.read().decode(errors="replace")
         except OSError:
             return allocation
+
         self._records.put(self._lock, f"output/{name}/{allocation.tag}", text)
         if size <= OUTPUT_MAX:
             with suppress(OSError):  # The directory may be read-only on this machine.
@@ -212,7 +230,7 @@ def connected(connect: Callable[[], Client], stopping: threading.Event) -> Clien
 
 
 def run_agent(
-    client: Client, endpoints: Sequence[str], table: str, every_s: float, once: bool, stopping: threading.Event
+    client: Client, endpoints: Sequence[str], table: str, interval_s: float, once: bool, stopping: threading.Event
 ) -> None:
     """Serve all allocators in `table` until `stopping` is set.
 
@@ -231,7 +249,7 @@ def run_agent(
                     agent.turn()
                     if once:
                         return
-                    stopping.wait(every_s)
+                    stopping.wait(interval_s)
         except PenstockError as error:  # Another agent is active, or the broker is unreachable.
             if once or not (error.retryable or isinstance(error, (Conflict, LeaseLost, SessionExpired))):
                 raise
@@ -252,11 +270,11 @@ class Listing:
         self.jobs: dict[str, Listed] | None = {}
         self.error = ""
         try:
-            found = manager.listing(run_program, jobs) if jobs else {}
+            listed_jobs = manager.listing(run_program, jobs) if jobs else {}
         except ManagerFailed as error:
             self.jobs, self.error = None, str(error)
         else:
-            self.jobs = {name.removeprefix(PREFIX): job for name, job in found.items()}
+            self.jobs = {name.removeprefix(PREFIX): job for name, job in listed_jobs.items()}
 
 
 @contextmanager

@@ -44,8 +44,8 @@ class Listed(NamedTuple):
     """An allocation as the batch manager lists it.
 
     `state` is `WAITING`, `ENDED`, or `STARTING` for any job that has its nodes. `note` is the manager's explanation.
-    `is_hopeless` means that the job would wait forever. `how` is the reason for its end if the manager gives one. If
-    `how` is "", the script exited on its own, and `failed` says whether it failed. `is_forgotten` means that the job
+    `is_hopeless` means that the job would wait forever. `end_reason` is set if the manager says why the job ended. If
+    it is "", the script exited on its own, and `failed` says whether it failed. `is_forgotten` means that the job
     ended so long ago that the manager has no details.
     """
 
@@ -115,50 +115,56 @@ class Allocation:
 
     @classmethod
     def from_row(cls, row: Mapping[str, Any]) -> Allocation:
-        return cls(**{each.name: row[each.name] for each in fields(cls) if each.name in row})
+        return cls(**{field.name: row[field.name] for field in fields(cls) if field.name in row})
 
 
 def followed(
-    was: Allocation, listing: Mapping[str, Listed] | None, pools: Sequence[PoolInfo], now_ms: int
+    previous: Allocation, listing: Mapping[str, Listed] | None, pools: Sequence[PoolInfo], now_ms: int
 ) -> Allocation:
     """Return an allocation's record, updated from the reports of the batch manager and the pools.
 
     `listing` holds the batch manager's jobs by allocation tag, or is None if it did not answer. `pools` are this
-    allocation's pools. If nothing changed, `was` itself is returned, since there may be thousands of records.
+    allocation's pools. If nothing changed, `previous` itself is returned, since there may be thousands of records.
     """
-    listed = None if listing is None else listing.get(was.tag)
-    now = was
-    if was.state == ENDED:
-        if (listed is None and not (pools and was.reason == UNKNOWN)) or (listed is not None and listed.state == ENDED):
-            return was
-        if was.reason == UNKNOWN:
-            now = replace(was, reason="")  # The allocation was presumed lost, but it has reappeared.
-    if not was.was_ready and any(pool.phase == "ready" for pool in pools):
-        now = replace(now, was_ready=True)
-    if not was.was_busy and any(pool.busy or pool.done or pool.failed for pool in pools):
-        now = replace(now, was_busy=True)
+    listed = None if listing is None else listing.get(previous.tag)
+    current = previous
+    if previous.state == ENDED:
+        if (listed is None and not (pools and previous.reason == UNKNOWN)) or (
+            listed is not None and listed.state == ENDED
+        ):
+            return previous
+        if previous.reason == UNKNOWN:
+            current = replace(previous, reason="")  # The allocation was presumed lost, but it has reappeared.
+
+    if not previous.was_ready and any(pool.phase == "ready" for pool in pools):
+        current = replace(current, was_ready=True)
+    if not previous.was_busy and any(pool.busy or pool.done or pool.failed for pool in pools):
+        current = replace(current, was_busy=True)
+
     if listing is None:
-        return _entered(now, _state_by(pools, now), now_ms) if pools else now
+        return _entered(current, _state_by(pools, current), now_ms) if pools else current
     if listed is None:
-        return _missing(now, pools, now_ms)
-    note = listed.note or now.note
-    if now.reason and listed.state == ENDED:
-        note = now.note  # Keep our reason for cancelling, which is more informative than the manager's "cancelled".
-    if now.missing_ms or listed.job != now.job or note != now.note:
-        now = replace(now, job=listed.job, note=note, missing_ms=0)
+        return _missing(current, pools, now_ms)
+
+    note = listed.note or current.note
+    if current.reason and listed.state == ENDED:
+        note = current.note  # Keep our reason for cancelling, which is more informative than the manager's "cancelled".
+    if current.missing_ms or listed.job != current.job or note != current.note:
+        current = replace(current, job=listed.job, note=note, missing_ms=0)
     if listed.state == ENDED:
-        is_unknown = listed.is_forgotten and not now.was_ready
-        return _ended(now, UNKNOWN if is_unknown else listed.how or _how(now, listed.failed, now_ms), now_ms)
-    has_waited = now.state == WAITING and now_ms - now.since_ms > DOUBT_MS
-    if (listed.is_hopeless or (listed.is_doubtful and has_waited)) and not now.reason:
-        now = replace(now, reason=REFUSED)
-    now = _entered(now, WAITING if listed.state == WAITING else _state_by(pools, now), now_ms)
-    if now.state == STARTING and not now.reason and now_ms - now.started_ms > START_MS:
-        return replace(now, reason=FAILED_START, note=f"no pool was ready within {START_MS // 60_000} min")
-    return now
+        is_unknown = listed.is_forgotten and not current.was_ready
+        return _ended(current, UNKNOWN if is_unknown else listed.how or _how(current, listed.failed, now_ms), now_ms)
+
+    has_waited = current.state == WAITING and now_ms - current.since_ms > DOUBT_MS
+    if (listed.is_hopeless or (listed.is_doubtful and has_waited)) and not current.reason:
+        current = replace(current, reason=REFUSED)
+    current = _entered(current, WAITING if listed.state == WAITING else _state_by(pools, current), now_ms)
+    if current.state == STARTING and not current.reason and now_ms - current.started_ms > START_MS:
+        return replace(current, reason=FAILED_START, note=f"no pool was ready within {START_MS // 60_000} min")
+    return current
 
 
-def _state_by(pools: Sequence[PoolInfo], now: Allocation) -> str:
+def _state_by(pools: Sequence[PoolInfo], allocation: Allocation) -> str:
     """Return the state of an allocation that has its nodes, judging by its pools.
 
     If no pools are reported, the allocation does not go back to an earlier state, because a newly elected primary node
@@ -166,49 +172,50 @@ def _state_by(pools: Sequence[PoolInfo], now: Allocation) -> str:
     """
     if pools and all(pool.phase == "stopping" for pool in pools):
         return DRAINING
-    if now.state == DRAINING and not pools:
-        return now.state
-    if now.was_ready:
+    if allocation.state == DRAINING and not pools:
+        return allocation.state
+    if allocation.was_ready:
         return WORKING
     return STARTING
 
 
-def _missing(now: Allocation, pools: Sequence[PoolInfo], now_ms: int) -> Allocation:
+def _missing(allocation: Allocation, pools: Sequence[PoolInfo], now_ms: int) -> Allocation:
     """Update an allocation that the batch manager neither lists nor has reported as ended.
 
     It keeps counting as alive until its end is certain. Otherwise the agent would keep submitting replacements.
     """
     if any(pool.phase != "stopping" for pool in pools):
-        now = replace(now, missing_ms=0) if now.missing_ms else now
-        return _entered(now, _state_by(pools, now), now_ms)
-    if now.state == SUBMITTING:
-        is_lost = bool(now.reason) or now_ms - now.made_ms > SUBMIT_MS
-        return _ended(now, UNKNOWN, now_ms) if is_lost else now
-    if not now.missing_ms:
-        return replace(now, missing_ms=now_ms)
-    lost_ms = now_ms - now.missing_ms
-    if now.reason and lost_ms >= MISSING_MS:
-        return _ended(now, UNKNOWN, now_ms)
-    if not now.reason and lost_ms >= LOST_MS:
-        return replace(now, reason=UNKNOWN, note="it was missing in the list of the manager", missing_ms=now_ms)
-    return now
+        allocation = replace(allocation, missing_ms=0) if allocation.missing_ms else allocation
+        return _entered(allocation, _state_by(pools, allocation), now_ms)
+    if allocation.state == SUBMITTING:
+        is_lost = bool(allocation.reason) or now_ms - allocation.made_ms > SUBMIT_MS
+        return _ended(allocation, UNKNOWN, now_ms) if is_lost else allocation
+
+    if not allocation.missing_ms:
+        return replace(allocation, missing_ms=now_ms)
+    lost_ms = now_ms - allocation.missing_ms
+    if allocation.reason and lost_ms >= MISSING_MS:
+        return _ended(allocation, UNKNOWN, now_ms)
+    if not allocation.reason and lost_ms >= LOST_MS:
+        return replace(allocation, reason=UNKNOWN, note="it was missing in the list of the manager", missing_ms=now_ms)
+    return allocation
 
 
-def _how(now: Allocation, failed: bool, now_ms: int) -> str:
+def _how(allocation: Allocation, has_failed: bool, now_ms: int) -> str:
     """Infer why an allocation ended when the batch manager gives no reason."""
-    if failed:
-        return FAILED if now.was_ready else FAILED_START
-    return TIME if now.left_ms(now_ms) < TIME_UP_MS else IDLE
+    if has_failed:
+        return FAILED if allocation.was_ready else FAILED_START
+    return TIME if allocation.left_ms(now_ms) < TIME_UP_MS else IDLE
 
 
-def _ended(now: Allocation, reason: str, now_ms: int) -> Allocation:
-    return replace(_entered(now, ENDED, now_ms), reason=now.reason or reason, missing_ms=0)
+def _ended(allocation: Allocation, reason: str, now_ms: int) -> Allocation:
+    return replace(_entered(allocation, ENDED, now_ms), reason=allocation.reason or reason, missing_ms=0)
 
 
-def _entered(was: Allocation, state: str, now_ms: int) -> Allocation:
-    if was.state == state:
-        return was
-    started_ms = was.started_ms or (now_ms if state in (STARTING, WORKING, DRAINING) else 0)
+def _entered(allocation: Allocation, state: str, now_ms: int) -> Allocation:
+    if allocation.state == state:
+        return allocation
+    started_ms = allocation.started_ms or (now_ms if state in (STARTING, WORKING, DRAINING) else 0)
     if state == WAITING:  # The batch manager has requeued the job.
         started_ms = 0
-    return replace(was, state=state, since_ms=now_ms, started_ms=started_ms)
+    return replace(allocation, state=state, since_ms=now_ms, started_ms=started_ms)

@@ -68,18 +68,18 @@ class Allocator:
 
     def __post_init__(self) -> None:
         """Raise InvalidArgument if the settings are inconsistent."""
-        for wrong, message, hint in self._mistakes():
-            if wrong:
+        for is_wrong, message, hint in self._mistakes():
+            if is_wrong:
                 raise InvalidArgument(message, hint)
 
     def _mistakes(self) -> list[tuple[bool, str, str]]:
         all_nodes = f"an allocation has {self.nodes} nodes"
-        least = duration_text(TIME_MIN_MS + self.save_ms)
+        minimum_time = duration_text(TIME_MIN_MS + self.save_ms)
         return [
             (
                 self.time_ms < TIME_MIN_MS + self.save_ms,
                 f"time is only {duration_text(self.time_ms)}",
-                f"give at least {least}: `save` plus one minute",
+                f"give at least {minimum_time}: `save` plus one minute",
             ),
             (self.nodes > self.max_nodes, f"max_nodes is {self.max_nodes}", f"{all_nodes}: give at least as many"),
             (self.min_nodes > self.max_nodes, f"min_nodes is {self.min_nodes}", "give at most max_nodes"),
@@ -116,10 +116,12 @@ class Allocator:
         Settings with default values are excluded, so that a field added in a later release does not change the
         checksum.
         """
-        given = [(each.name, getattr(self, each.name)) for each in fields(self) if each.name not in NOT_SUBMITTED]
-        defaults = {each.name: each.default for each in fields(self)}
-        chosen = [(name, str(value)) for name, value in given if value != defaults[name]]
-        return f"{zlib.crc32(repr(chosen).encode()):08x}"
+        settings = [
+            (field.name, getattr(self, field.name)) for field in fields(self) if field.name not in NOT_SUBMITTED
+        ]
+        defaults = {field.name: field.default for field in fields(self)}
+        non_default = [(name, str(value)) for name, value in settings if value != defaults[name]]
+        return f"{zlib.crc32(repr(non_default).encode()):08x}"
 
     def to_row(self) -> dict[str, Any]:
         return asdict(self)
@@ -127,7 +129,7 @@ class Allocator:
     @classmethod
     def from_row(cls, row: Mapping[str, Any]) -> Allocator:
         """Create an allocator from a table row, ignoring unknown fields that a later release may have written."""
-        return cls(**{each.name: row[each.name] for each in fields(cls) if each.name in row})
+        return cls(**{field.name: row[field.name] for field in fields(cls) if field.name in row})
 
 
 def checked_name(name: str) -> str:
@@ -137,9 +139,9 @@ def checked_name(name: str) -> str:
     return name
 
 
-def _is_quoted_well(words: str) -> bool:
+def _is_quoted_well(text: str) -> bool:
     try:
-        shlex.split(words)
+        shlex.split(text)
     except ValueError:
         return False
     return True

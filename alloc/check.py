@@ -41,26 +41,29 @@ def check(client: Client, endpoints: Sequence[str], records: AllocatorRecords) -
     user = client.whoami().user
     allocation = Allocation(tag, settings.nodes, TIME_MS, 0, output=output_of(settings, tag), user=user)
     job = ""
+
     try:
         script = script_of(records.name, settings, allocation, manager, connection_of(client, endpoints, settings, tag))
         job = manager.submit(script, run_program)
         yield Reason("accepted", f"{manager.NAME} has accepted it as job {job}")
+
         last_reported = ""
         while True:
             listed = manager.listing(run_program, {job_name(tag): job}).get(job_name(tag))
-            checked = records._replace(allocations=(allocation,))
-            phases = {pool.phase for pool in pools_of(checked, client.pools()).get(tag, ())}
+            test_records = records._replace(allocations=(allocation,))
+            phases = {pool.phase for pool in pools_of(test_records, client.pools()).get(tag, ())}
             if listed is None:
                 listed = Listed(job, WAITING, f"{manager.NAME} does not list it")
             if listed.state == ENDED:
                 raise CheckFailed(f"the allocation ended before a pool was ready. It printed:\n{_printed(allocation)}")
             if listed.is_hopeless:
                 raise CheckFailed(f"it would wait forever: {listed.note}")
-            step = _step(listed.state == WAITING, listed.note, phases)
-            if step.text != last_reported:
-                yield step
-                last_reported = step.text
-            if step.code == "ready":
+
+            stage = _step(listed.state == WAITING, listed.note, phases)
+            if stage.text != last_reported:
+                yield stage
+                last_reported = stage.text
+            if stage.code == "ready":
                 return
             time.sleep(POLL_S)
     finally:
@@ -70,8 +73,8 @@ def check(client: Client, endpoints: Sequence[str], records: AllocatorRecords) -
         Path(allocation.output).unlink(missing_ok=True)
 
 
-def _step(waits: bool, note: str, phases: set[str]) -> Reason:
-    if waits:
+def _step(is_waiting: bool, note: str, phases: set[str]) -> Reason:
+    if is_waiting:
         return Reason("waiting", f"it waits: {note}")
     if not phases:
         return Reason("started", "it has its nodes, and the pool starts")

@@ -26,8 +26,9 @@ def connection_of(client: Client, endpoints: Sequence[str], allocator: Allocator
         # If the broker is reached through SSH, the addresses of its nodes are not reachable directly, so omit them.
         if any(map(is_ssh, endpoints)):
             return {"PENSTOCK_ENDPOINT": " ".join(endpoints)}
-        members = [each.endpoint for each in client.cluster().members if each.endpoint]
+        members = [member.endpoint for member in client.cluster().members if member.endpoint]
         return {"PENSTOCK_ENDPOINT": " ".join(dict.fromkeys([*endpoints, *members]))}
+
     scope = [*(f"pull:{queue}" for queue in allocator.queue_names), *allocator.scope]
     return {"PENSTOCK_TOKEN": client.users.add_token(job_name(tag), scope, WAITING_S + allocator.time_ms / 1000)}
 

@@ -39,31 +39,53 @@ def decide(records: AllocatorRecords, seen: Seen) -> Decision:
 
     If Slurm or PBS could not list its jobs, nothing is submitted, because it is unknown what is running.
     """
-    _, allocator, learned, before = records
-    after = [followed(each, seen.listing, seen.pools.get(each.tag, ()), seen.now_ms) for each in before]
-    learned = learn(allocator, learned, before, after, seen)
+    _, allocator, learned, previous = records
+    allocations = [
+        followed(allocation, seen.listing, seen.pools.get(allocation.tag, ()), seen.now_ms) for allocation in previous
+    ]
+    learned = learn(allocator, learned, previous, allocations, seen)
+
     # A pending allocation with outdated settings may wait forever, and would block new submissions.
-    after = [_cancelled(each) if _is_outdated(each, allocator) else each for each in after]
-    missing = missing_nodes(allocator, learned, after, seen)
-    is_spare = missing < 0 and any(each.state == WAITING and not each.reason for each in after)
-    learned = replace(learned, spare_ms=(learned.spare_ms or seen.now_ms) if is_spare else 0)
-    if is_spare and seen.now_ms - learned.spare_ms >= SPARE_MS:
-        after = _without_spare(after, -missing)
+    allocations = [
+        _cancelled(allocation) if _is_outdated(allocation, allocator) else allocation for allocation in allocations
+    ]
+
+    missing_count = missing_nodes(allocator, learned, allocations, seen)
+    has_spare = missing_count < 0 and any(
+        allocation.state == WAITING and not allocation.reason for allocation in allocations
+    )
+    learned = replace(learned, spare_ms=(learned.spare_ms or seen.now_ms) if has_spare else 0)
+    if has_spare and seen.now_ms - learned.spare_ms >= SPARE_MS:
+        allocations = _without_spare(allocations, -missing_count)
+
     # There can be too many nodes if an allocation that seemed ended has reappeared, or if the user lowered the limit.
-    surplus = sum(each.nodes for each in after if each.is_useful) - allocator.max_nodes
+    surplus = sum(allocation.nodes for allocation in allocations if allocation.is_useful) - allocator.max_nodes
     if surplus > 0:
-        after = _without_spare(after, surplus + allocator.nodes - 1)
+        allocations = _without_spare(allocations, surplus + allocator.nodes - 1)
+
     if allocator.state in (REMOVED, ENDING):
-        doomed = [each.state in (SUBMITTING, WAITING) or allocator.state == ENDING for each in after]
-        after = [_cancelled(each) if ends else each for each, ends in zip(after, doomed, strict=True)]
-    number = how_many_more(allocator, learned, after, seen.now_ms, missing) if seen.listing is not None else 0
-    lasting = sum(each.nodes for each in after if each.is_useful and each.is_lasting)
+        cancel_flags = [
+            allocation.state in (SUBMITTING, WAITING) or allocator.state == ENDING for allocation in allocations
+        ]
+        allocations = [
+            _cancelled(allocation) if must_cancel else allocation
+            for allocation, must_cancel in zip(allocations, cancel_flags, strict=True)
+        ]
+
+    submit_count = (
+        how_many_more(allocator, learned, allocations, seen.now_ms, missing_count) if seen.listing is not None else 0
+    )
+    lasting_nodes = sum(
+        allocation.nodes for allocation in allocations if allocation.is_useful and allocation.is_lasting
+    )
     return Decision(
         learned,
-        allocations=tuple(after),
-        cancel=tuple(each for each in after if each.is_alive and each.reason and each.job),
-        submit=tuple(lasting + index * allocator.nodes < allocator.min_nodes for index in range(number)),
-        forget=_old(after, seen.now_ms),
+        allocations=tuple(allocations),
+        cancel=tuple(
+            allocation for allocation in allocations if allocation.is_alive and allocation.reason and allocation.job
+        ),
+        submit=tuple(lasting_nodes + index * allocator.nodes < allocator.min_nodes for index in range(submit_count)),
+        forget=_old(allocations, seen.now_ms),
     )
 
 
@@ -76,27 +98,35 @@ def missing_nodes(
     existing nodes have one hour left. `is_eager` means that the jobs are the calls of one waiting program.
     """
     node = shares_of(allocator, learned.node_ranks)
-    held = _held(seen)
+    our_leased = _held(seen)
     leased = sum(kind.leased for kind in seen.demand)
+
     # The fraction of the leased jobs that our pools hold. Other pools hold the rest.
     if is_eager:
         share = 1.0
     elif leased:
-        share = min(1.0, held / leased)
+        share = min(1.0, our_leased / leased)
     else:
         share = 0.0
+
     kinds = [kind._replace(leased=round(kind.leased * share)) for kind in seen.demand]
     kinds = [estimated(kind, learned, seen.now_ms) for kind in kinds if kind.ready + kind.leased]
     kinds = [kind for kind in kinds if misfit(kind, allocator, learned, seen.now_ms) == ("", "")]
-    useful = [each for each in allocations if each.is_useful]
-    left_s = sorted(
-        (each.left_ms(seen.now_ms) - allocator.save_ms) / 1000 for each in useful for _ in range(each.nodes)
+
+    useful = [allocation for allocation in allocations if allocation.is_useful]
+    remaining_s = sorted(
+        (allocation.left_ms(seen.now_ms) - allocator.save_ms) / 1000
+        for allocation in useful
+        for _ in range(allocation.nodes)
     )
-    missing = max(allocator.min_nodes, nodes_for(kinds, node, is_eager)) - len(left_s)
+    missing = max(allocator.min_nodes, nodes_for(kinds, node, is_eager)) - len(remaining_s)
+
     waiting = [kind._replace(leased=0) for kind in kinds if kind.ready]
     for time_s in {longest_s(kind, allocator) for kind in waiting}:
-        long = [kind for kind in waiting if longest_s(kind, allocator) >= time_s]
-        missing = max(missing, nodes_for(long, node, is_eager) - (len(left_s) - bisect_left(left_s, time_s)))
+        long_kinds = [kind for kind in waiting if longest_s(kind, allocator) >= time_s]
+        missing = max(
+            missing, nodes_for(long_kinds, node, is_eager) - (len(remaining_s) - bisect_left(remaining_s, time_s))
+        )
     return missing
 
 
@@ -111,35 +141,40 @@ def how_many_more(
     """Return how many allocations to submit when `missing` nodes are needed."""
     if allocator.state != ACTIVE or now_ms < learned.next_ms:
         return 0
-    alive = [each for each in allocations if each.is_alive]
-    free = allocator.max_nodes - sum(each.nodes for each in alive)
-    queued = sum(each.state in (SUBMITTING, WAITING) for each in alive)
+    alive = [allocation for allocation in allocations if allocation.is_alive]
+    free_nodes = allocator.max_nodes - sum(allocation.nodes for allocation in alive)
+    queued = sum(allocation.state in (SUBMITTING, WAITING) for allocation in alive)
+
     # Submit only one allocation at first, to see whether the batch manager accepts it. Do the same after a failure, to
     # see whether the problem is gone.
-    is_trial = learned.failures or not any(each.state != SUBMITTING for each in alive)
-    most = 1 if is_trial else allocator.waiting
-    return max(0, min(-(-missing // allocator.nodes), free // allocator.nodes, most - queued))
+    is_trial = learned.failures or not any(allocation.state != SUBMITTING for allocation in alive)
+    queued_max = 1 if is_trial else allocator.waiting
+    return max(0, min(-(-missing // allocator.nodes), free_nodes // allocator.nodes, queued_max - queued))
 
 
-def _without_spare(allocations: Sequence[Allocation], spare: int) -> list[Allocation]:
-    """Cancel pending allocations for up to `spare` nodes, newest first. Running allocations exit when they are idle."""
-    kept = []
-    for each in sorted(allocations, key=lambda each: each.made_ms, reverse=True):
-        if each.state == WAITING and not each.reason and each.nodes <= spare:
-            spare -= each.nodes
-            each = _cancelled(each)
-        kept.append(each)
-    return kept
+def _without_spare(allocations: Sequence[Allocation], spare_nodes: int) -> list[Allocation]:
+    """Cancel pending allocations for up to `spare_nodes` nodes, newest first. Running ones exit when idle."""
+    updated = []
+    for allocation in sorted(allocations, key=lambda allocation: allocation.made_ms, reverse=True):
+        if allocation.state == WAITING and not allocation.reason and allocation.nodes <= spare_nodes:
+            spare_nodes -= allocation.nodes
+            allocation = _cancelled(allocation)
+        updated.append(allocation)
+    return updated
 
 
-def _is_outdated(each: Allocation, allocator: Allocator) -> bool:
-    return each.state == WAITING and each.request not in ("", allocator.request)
+def _is_outdated(allocation: Allocation, allocator: Allocator) -> bool:
+    return allocation.state == WAITING and allocation.request not in ("", allocator.request)
 
 
-def _cancelled(each: Allocation) -> Allocation:
-    return replace(each, reason=CANCELLED) if each.is_alive and not each.reason else each
+def _cancelled(allocation: Allocation) -> Allocation:
+    return replace(allocation, reason=CANCELLED) if allocation.is_alive and not allocation.reason else allocation
 
 
 def _old(allocations: Sequence[Allocation], now_ms: int) -> tuple[Allocation, ...]:
-    ended = sorted((each for each in allocations if each.state == ENDED), key=lambda each: each.since_ms, reverse=True)
-    return tuple(each for each in ended[KEPT:] if now_ms - each.since_ms > KEPT_MS)
+    ended = sorted(
+        (allocation for allocation in allocations if allocation.state == ENDED),
+        key=lambda allocation: allocation.since_ms,
+        reverse=True,
+    )
+    return tuple(allocation for allocation in ended[KEPT:] if now_ms - allocation.since_ms > KEPT_MS)

@@ -40,10 +40,14 @@ def shares_of(allocator: Allocator, seen_ranks: int) -> Shares:
 
 def why_not(kind: KindDemand, allocator: Allocator, node: Shares) -> str:
     """Return why jobs with the needs in `kind` cannot fit into the allocator's allocations, or "" if they fit."""
-    most_s = (allocator.time_ms - allocator.save_ms - STARTED_MS) / 1000
-    if kind.time_s > most_s:
-        given, left = (duration_text(round(ms)) for ms in (allocator.time_ms, most_s * 1000))
-        return f"may take {duration_text(round(kind.time_s * 1000))}, and an allocation of {given} has {left} for them"
+    usable_s = (allocator.time_ms - allocator.save_ms - STARTED_MS) / 1000
+    if kind.time_s > usable_s:
+        total_text, usable_text = (duration_text(round(ms)) for ms in (allocator.time_ms, usable_s * 1000))
+        return (
+            f"may take {duration_text(round(kind.time_s * 1000))}, "
+            f"and an allocation of {total_text} has {usable_text} for them"
+        )
+
     if kind.cores > (node.cores or kind.cores):
         return f"need {kind.cores} cores for a rank, and a node has {node.cores}"
     if kind.gpus > node.gpus:
@@ -51,12 +55,15 @@ def why_not(kind: KindDemand, allocator: Allocator, node: Shares) -> str:
     if kind.memory_bytes > (node.memory_bytes or kind.memory_bytes):
         assert node.memory_bytes is not None
         return f"need {size_text(kind.memory_bytes)} for a rank, and a node has {size_text(node.memory_bytes)}"
+
     ranks = (node.ranks or math.inf) * (allocator.nodes if allocator.is_world else 1)
     if (width := width_of(kind, node)) > ranks:
-        more = "allocations with more --nodes" if allocator.is_world else "an allocator with --layout world and --nodes"
+        remedy = (
+            "allocations with more --nodes" if allocator.is_world else "an allocator with --layout world and --nodes"
+        )
         # We cannot tell whether the task is an MPI task, because `penstock job submit` accepts --ranks for any task.
-        plain = "if their task is for a single rank, submit them without --ranks"
-        return f"need {width} ranks, and a pool has {ranks}: {more} would have more; {plain}"
+        single_rank_hint = "if their task is for a single rank, submit them without --ranks"
+        return f"need {width} ranks, and a pool has {ranks}: {remedy} would have more; {single_rank_hint}"
     return ""
 
 
@@ -85,16 +92,18 @@ def nodes_for(kinds: Sequence[KindDemand], node: Shares, is_eager: bool = False)
         return 0
     if node.ranks is None:
         return 1
+
     total_ranks = 0
     load_s = 0.0
-    unknown = 0
+    unknown_count = 0
     horizon_s = EAGER_HORIZON_S if is_eager else HORIZON_S
     for kind in kinds:
-        wanted = (kind.ready + kind.leased) * width_of(kind, node)
-        total_ranks += wanted
+        kind_ranks = (kind.ready + kind.leased) * width_of(kind, node)
+        total_ranks += kind_ranks
         if kind.seconds_each is None and not is_eager:
-            unknown += 1
+            unknown_count += 1
         else:
-            load_s += wanted * (horizon_s if kind.seconds_each is None else kind.seconds_each)
-    worth = math.ceil(load_s / (node.ranks * horizon_s)) + unknown
-    return max(1, min(worth, math.ceil(total_ranks / node.ranks)))
+            load_s += kind_ranks * (horizon_s if kind.seconds_each is None else kind.seconds_each)
+
+    justified_nodes = math.ceil(load_s / (node.ranks * horizon_s)) + unknown_count
+    return max(1, min(justified_nodes, math.ceil(total_ranks / node.ranks)))

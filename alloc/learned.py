@@ -85,7 +85,7 @@ class Learned:
 
     @classmethod
     def from_row(cls, row: Mapping[str, Any]) -> Learned:
-        return cls(**{each.name: row[each.name] for each in fields(cls) if each.name in row})
+        return cls(**{row_field.name: row[row_field.name] for row_field in fields(cls) if row_field.name in row})
 
 
 class AllocatorRecords(NamedTuple):
@@ -103,11 +103,11 @@ def misfit(kind: KindDemand, allocator: Allocator, learned: Learned, now_ms: int
         return "no_fit", text
     until_ms, _ = learned.ignored.get(_key(kind), (0, 0))
     if until_ms > now_ms:
-        again = f"the next try is at {moment_text(until_ms)}"
-        more = "while a pool runs, `penstock job explain` says more"
+        retry_text = f"the next try is at {moment_text(until_ms)}"
+        advice = "while a pool runs, `penstock job explain` says more"
         if allocator.is_world:
-            more = "pools of the layout world run only tasks for several ranks, so add an allocator for the others"
-        return "no_taker", f"were taken by no pool, although one was free; {again}: {more}"
+            advice = "pools of the layout world run only tasks for several ranks, so add an allocator for the others"
+        return "no_taker", f"were taken by no pool, although one was free; {retry_text}: {advice}"
     return "", ""
 
 
@@ -115,10 +115,13 @@ def learn(
     allocator: Allocator, learned: Learned, before: Sequence[Allocation], after: Sequence[Allocation], seen: Seen
 ) -> Learned:
     learned = _failures(learned, before, after, seen.now_ms)
-    ready = [pool.ranks for each in after for pool in seen.pools.get(each.tag, ()) if pool.phase == "ready"]
-    if ready:
-        ranks = max(ready) // (allocator.nodes if allocator.is_world else 1)
+    ready_ranks = [
+        pool.ranks for allocation in after for pool in seen.pools.get(allocation.tag, ()) if pool.phase == "ready"
+    ]
+    if ready_ranks:
+        ranks = max(ready_ranks) // (allocator.nodes if allocator.is_world else 1)
         learned = replace(learned, node_ranks=max(1, ranks))
+
     waiting = [kind for kind in seen.demand if kind.ready and not kind.leased]
     learned = replace(
         learned,
@@ -126,10 +129,11 @@ def learn(
         untouched=_unchanged(learned.untouched, waiting, seen.now_ms),
     )
     learned = with_running(learned, seen)
-    refused = {key for key, since_ms in learned.untaken.items() if seen.now_ms - since_ms >= FREE_MS}
-    unused_ms = [now.made_ms for was, now in zip(before, after, strict=True) if _ended_unused(was, now)]
-    refused |= {key for key, (since_ms, _) in learned.untouched.items() if since_ms <= max(unused_ms, default=-1)}
-    return replace(learned, ignored=_ignored(learned, refused, seen))
+
+    refused_keys = {key for key, since_ms in learned.untaken.items() if seen.now_ms - since_ms >= FREE_MS}
+    unused_ms = [new.made_ms for old, new in zip(before, after, strict=True) if _ended_unused(old, new)]
+    refused_keys |= {key for key, (since_ms, _) in learned.untouched.items() if since_ms <= max(unused_ms, default=-1)}
+    return replace(learned, ignored=_ignored(learned, refused_keys, seen))
 
 
 def _failures(learned: Learned, before: Sequence[Allocation], after: Sequence[Allocation], now_ms: int) -> Learned:
@@ -139,17 +143,21 @@ def _failures(learned: Learned, before: Sequence[Allocation], after: Sequence[Al
     allocation that is ended from outside before any pool was ready does count, because the next one may fare no better:
     a failing prolog takes down one node after another.
     """
-    is_over = False
-    for was, now in ((was, now) for was, now in zip(before, after, strict=True) if was is not now):
-        is_over |= now.was_busy and not was.was_busy
-        if not was.is_alive or now.is_alive:
+    has_recovered = False
+    for old, new in ((old, new) for old, new in zip(before, after, strict=True) if old is not new):
+        has_recovered |= new.was_busy and not old.was_busy
+        if not old.is_alive or new.is_alive:
             continue
-        is_unasked = now.reason in (CANCELLED, NODE_LOST, TIME) and not was.reason and not now.was_ready
-        if is_unasked or now.reason in (REFUSED, FAILED_START) or (now.reason == FAILED and not now.was_busy):
+        is_ended_from_outside = new.reason in (CANCELLED, NODE_LOST, TIME) and not old.reason and not new.was_ready
+        if (
+            is_ended_from_outside
+            or new.reason in (REFUSED, FAILED_START)
+            or (new.reason == FAILED and not new.was_busy)
+        ):
             next_ms = now_ms + min(PAUSE_MAX_MS, PAUSE_MS << min(learned.failures, 10))
             learned = replace(learned, failures=learned.failures + 1, failed_ms=now_ms, next_ms=next_ms)
-            learned = replace(learned, reason=now.reason, tag=now.tag)
-    return replace(learned, failures=0, next_ms=0) if is_over and learned.failures else learned
+            learned = replace(learned, reason=new.reason, tag=new.tag)
+    return replace(learned, failures=0, next_ms=0) if has_recovered and learned.failures else learned
 
 
 def _untaken(allocator: Allocator, learned: Learned, allocations: Iterable[Allocation], seen: Seen) -> dict[str, int]:
@@ -157,31 +165,35 @@ def _untaken(allocator: Allocator, learned: Learned, allocations: Iterable[Alloc
 
     A single observation is not enough, because the pools' reports lag slightly behind the broker's counts.
     """
-    left_s = [
-        (each.left_ms(seen.now_ms) - allocator.save_ms) / 1000
-        for each in allocations
-        if each.state == WORKING
-        and (pools := seen.pools.get(each.tag))
+    remaining_s = [
+        (allocation.left_ms(seen.now_ms) - allocator.save_ms) / 1000
+        for allocation in allocations
+        if allocation.state == WORKING
+        and (pools := seen.pools.get(allocation.tag))
         and all(pool.phase == "ready" and not pool.busy and not pool.in_hand for pool in pools)
     ]
-    waiting = [kind for kind in seen.demand if kind.ready and longest_s(kind, allocator) <= max(left_s, default=-1.0)]
+    waiting = [
+        kind for kind in seen.demand if kind.ready and longest_s(kind, allocator) <= max(remaining_s, default=-1.0)
+    ]
     return {key: learned.untaken.get(key, seen.now_ms) for key in sorted(map(_key, waiting))}
 
 
 def _unchanged(
-    before: Mapping[str, tuple[int, int]], kinds: Iterable[KindDemand], now_ms: int
+    previous: Mapping[str, tuple[int, int]], kinds: Iterable[KindDemand], now_ms: int
 ) -> dict[str, tuple[int, int]]:
     """Map each of these kinds of jobs to the time since which none has finished, and to how many had by then."""
-    found = {}
+    tracked = {}
     for kind in sorted(kinds, key=_key):
-        since_ms, settled = before.get(_key(kind), (now_ms, kind.settled))
-        found[_key(kind)] = (since_ms if settled == kind.settled else now_ms, kind.settled)
-    return found
+        since_ms, settled = previous.get(_key(kind), (now_ms, kind.settled))
+        tracked[_key(kind)] = (since_ms if settled == kind.settled else now_ms, kind.settled)
+    return tracked
 
 
 def with_running(learned: Learned, seen: Seen) -> Learned:
     """Note since when the leased jobs of each kind have been running."""
-    return replace(learned, running=_unchanged(learned.running, (it for it in seen.demand if it.leased), seen.now_ms))
+    return replace(
+        learned, running=_unchanged(learned.running, (kind for kind in seen.demand if kind.leased), seen.now_ms)
+    )
 
 
 def estimated(kind: KindDemand, learned: Learned, now_ms: int) -> KindDemand:
@@ -197,21 +209,21 @@ def estimated(kind: KindDemand, learned: Learned, now_ms: int) -> KindDemand:
     return kind._replace(seconds_each=guess_s) if guess_s >= GUESS_MIN_S else kind
 
 
-def _ended_unused(was: Allocation, now: Allocation) -> bool:
+def _ended_unused(old: Allocation, new: Allocation) -> bool:
     """Return whether an allocation has just exited as idle without ever having had a job.
 
     Pools with a short idle timeout are gone before `_untaken` can notice that they are idle.
     """
-    return was.is_alive and not now.is_alive and now.reason == IDLE and not now.was_busy
+    return old.is_alive and not new.is_alive and new.reason == IDLE and not new.was_busy
 
 
-def _ignored(learned: Learned, refused: Iterable[str], seen: Seen) -> dict[str, tuple[int, int]]:
+def _ignored(learned: Learned, refused_keys: Iterable[str], seen: Seen) -> dict[str, tuple[int, int]]:
     """Return the kinds of jobs (queue, task and needs) for which no nodes should be requested for now.
 
-    `refused` are the kinds that an idle pool has just failed to take.
+    `refused_keys` are the kinds that an idle pool has just failed to take.
     """
-    ignored = {key: each for key in sorted(map(_key, seen.demand)) if (each := learned.ignored.get(key))}
-    for key in sorted(refused):
+    ignored = {key: entry for key in sorted(map(_key, seen.demand)) if (entry := learned.ignored.get(key))}
+    for key in sorted(refused_keys):
         until_ms, pause_ms = ignored.get(key, (0, 0))
         if until_ms <= seen.now_ms:
             pause_ms = min(IGNORE_MAX_MS, 2 * pause_ms or IGNORE_MS)

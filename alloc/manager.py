@@ -64,7 +64,7 @@ class Node(NamedTuple):
 class Run(Protocol):
     """The signature of `run_program`."""
 
-    def __call__(self, words: Sequence[str], stdin: str = "", timeout_s: float = LIST_S) -> str: ...
+    def __call__(self, argv: Sequence[str], stdin: str = "", timeout_s: float = LIST_S) -> str: ...
 
 
 class Manager(ABC):
@@ -115,11 +115,11 @@ class Manager(ABC):
 
     def submit(self, script: str, run: Run) -> str:
         """Submit `script` and return the job's id. Raise ManagerFailed if that fails."""
-        printed = run([*self.SUBMIT, *self.given(script)], script, SUBMIT_S)
-        for line in reversed(printed.splitlines()):  # The site may print notices before the id.
+        output = run([*self.SUBMIT, *self.given(script)], script, SUBMIT_S)
+        for line in reversed(output.splitlines()):  # The site may print notices before the id.
             if ID.fullmatch(line.strip()):
                 return line.strip().partition(";")[0]  # Slurm may append the name of the Slurm cluster.
-        raise ManagerTimedOut(f"{self.SUBMIT[0]} has printed no id: {printed.strip()[-200:]!r}")
+        raise ManagerTimedOut(f"{self.SUBMIT[0]} has printed no id: {output.strip()[-200:]!r}")
 
     def given(self, script: str) -> list[str]:
         """Return the options in the batch script that must be repeated on the command line of sbatch or qsub."""
@@ -131,10 +131,10 @@ class Manager(ABC):
         A job that is missing from the result has not necessarily ended. The batch manager's job list is often
         incomplete, so only a query for the job's id can confirm its end.
         """
-        found = self.listed(run, jobs)
-        missing = [(name, id) for name, id in jobs.items() if id and name not in found]
-        answers = {name: self.asked(run, name, id) for name, id in missing[:ASKED_MAX]}
-        return found | {name: answer for name, answer in answers.items() if answer}
+        listed_jobs = self.listed(run, jobs)
+        missing = [(name, id) for name, id in jobs.items() if id and name not in listed_jobs]
+        replies = {name: self.asked(run, name, id) for name, id in missing[:ASKED_MAX]}
+        return listed_jobs | {name: reply for name, reply in replies.items() if reply}
 
     @abstractmethod
     def listed(self, run: Run, jobs: Jobs) -> dict[str, Listed]:
@@ -151,25 +151,26 @@ def check_program(name: str) -> None:
         raise ManagerFailed(f"there is no program {name} here", "run the agent where you submit batch jobs")
 
 
-def run_program(words: Sequence[str], stdin: str = "", timeout_s: float = LIST_S) -> str:
+def run_program(argv: Sequence[str], stdin: str = "", timeout_s: float = LIST_S) -> str:
     """Run a command of the batch manager and return its output. Raise ManagerFailed if it fails.
 
     The command runs under `timeout`, which kills it even if this process has died. Otherwise a hanging submission could
     succeed much later, when nothing expects it.
     """
-    check_program(words[0])
-    bounded = ["timeout", "--kill-after=5", f"{timeout_s:g}", *words]
+    check_program(argv[0])
+    command = ["timeout", "--kill-after=5", f"{timeout_s:g}", *argv]
     environment = passed_on(os.environ)
     try:
-        done = subprocess.run(bounded, input=stdin, capture_output=True, text=True, errors="replace", env=environment)
+        result = subprocess.run(command, input=stdin, capture_output=True, text=True, errors="replace", env=environment)
     except OSError as error:  # For example, the user has reached the process limit.
-        raise ManagerFailed(f"{words[0]} could not be started: {error}", "the agent tries again") from error
-    if done.returncode in (124, 137):
-        raise ManagerTimedOut(f"{words[0]} did not answer within {timeout_s:g} s", "the agent tries again")
-    if done.returncode:
-        text = (done.stderr.strip() or done.stdout.strip() or f"exit code {done.returncode}")[-1000:]
-        raise (ManagerTimedOut if _NO_ANSWER.search(text) else ManagerFailed)(f"{words[0]} failed: {text}")
-    return done.stdout
+        raise ManagerFailed(f"{argv[0]} could not be started: {error}", "the agent tries again") from error
+
+    if result.returncode in (124, 137):
+        raise ManagerTimedOut(f"{argv[0]} did not answer within {timeout_s:g} s", "the agent tries again")
+    if result.returncode:
+        text = (result.stderr.strip() or result.stdout.strip() or f"exit code {result.returncode}")[-1000:]
+        raise (ManagerTimedOut if _NO_ANSWER.search(text) else ManagerFailed)(f"{argv[0]} failed: {text}")
+    return result.stdout
 
 
 def passed_on(environment: Mapping[str, str]) -> dict[str, str]:
@@ -178,11 +179,11 @@ def passed_on(environment: Mapping[str, str]) -> dict[str, str]:
     Penstock's own variables are removed, because they could contain a token.
     """
     is_in_a_job = any(name in environment for name in _IN_A_JOB)
-    left_out = _OF_THE_NODE if is_in_a_job else ()
+    excluded = _OF_THE_NODE if is_in_a_job else ()
     return {
         name: value
         for name, value in environment.items()
-        if name in _PASSED_ON or not (name in left_out or _NOT_PASSED_ON.match(name))
+        if name in _PASSED_ON or not (name in excluded or _NOT_PASSED_ON.match(name))
     }
 
 

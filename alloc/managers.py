@@ -24,10 +24,10 @@ def found_manager() -> str:
 
 def check_options(manager: Manager, options: Sequence[str]) -> None:
     """Raise InvalidArgument if `options` includes an option that the batch script already sets."""
-    for word in options:
-        name = word.partition("=")[0].removeprefix("-l")  # PBS accepts both `-l walltime=` and `-lwalltime=`.
-        if name in manager.REFUSED or (not word.startswith("--") and word[:2] in manager.REFUSED):
+    for option in options:
+        name = option.partition("=")[0].removeprefix("-l")  # PBS accepts both `-l walltime=` and `-lwalltime=`.
+        if name in manager.REFUSED or (not option.startswith("--") and option[:2] in manager.REFUSED):
             hint = "see the options of `penstock alloc add`"
-            if name == "--clusters" or word[:2] == "-M":
+            if name == "--clusters" or option[:2] == "-M":
                 hint = "set the variable SLURM_CLUSTERS for the agent, so that every Slurm command uses that cluster"
-            raise InvalidArgument(f"options has {word}, which Penstock sets", hint)
+            raise InvalidArgument(f"options has {option}, which Penstock sets", hint)

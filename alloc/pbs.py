@@ -41,6 +41,7 @@ class Pbs(Manager):
         parts += [f"mem={allocator.memory_bytes >> 20}mb"] if allocator.memory_bytes else []
         options = [f"-N {name}", "-o /dev/null", "-j oe", "-r n", f"-l walltime={minutes // 60}:{minutes % 60:02}:00"]
         options += [f"-l {':'.join(parts)}", "-l place=scatter" * (allocator.nodes > 1), shlex.join(allocator.options)]
+
         # Redirect the output in the shell. PBS would copy it only when the job ends, using tools that break on paths
         # with spaces.
         lines = [*(f"#PBS {option}" for option in options if option), f"exec >{shlex.quote(output)} 2>&1"]
@@ -56,27 +57,33 @@ class Pbs(Manager):
     def own_nodes(self, run: Run, environment: Mapping[str, str]) -> list[Node]:
         lines = Path(environment["PBS_NODEFILE"]).read_text().split()
         cpus = int(environment.get(self.CPUS, "1"))
+
         # NCPUS is `ompthreads` of the first chunk, and the file has a line for each of `mpiprocs`. Neither is `ncpus`.
-        given = Counter[str]()
+        cpus_by_host = Counter[str]()
         with suppress(ManagerFailed):  # Some sites have no qstat on their nodes. The executor says what it uses.
             job = run(["qstat", "-f", environment.get(self.JOB, "")]).replace("\n\t", "")
             for chunks in re.findall(r"(?m)^ +exec_host = (\S+)", job):
                 for host, count in re.findall(r"([^+/.]+)[^+/]*/\d+(?:\*(\d+))?", chunks):
-                    given[host] += int(count or 1)
+                    cpus_by_host[host] += int(count or 1)
+
         return [
             Node(
-                name, max(given[name.partition(".")[0]] or cpus, count), ["pbsdsh", "-n", str(lines.index(name)), "--"]
+                name,
+                max(cpus_by_host[name.partition(".")[0]] or cpus, count),
+                ["pbsdsh", "-n", str(lines.index(name)), "--"],
             )
             for name, count in Counter(lines).items()
         ]
 
     def listed(self, run: Run, jobs: Jobs) -> dict[str, Listed]:
         """Return the state of those `jobs` that PBS lists. Details are requested only for these jobs."""
-        own = ["qselect", "-u", getpass.getuser()]
-        alive = {*run(own).split()}
-        ids = [id for id in jobs.values() if id in alive]
-        if len(alive) > len(ids):  # A job may exist although `qsub` never returned its id, so look for it by name.
-            ids += [id for name, known in jobs.items() if known == "" for id in run([*own, "-N", name]).split()]
+        qselect = ["qselect", "-u", getpass.getuser()]
+        alive_ids = {*run(qselect).split()}
+        ids = [id for id in jobs.values() if id in alive_ids]
+        if len(alive_ids) > len(ids):  # A job may exist although `qsub` never returned its id, so look for it by name.
+            ids += [
+                id for name, stored_id in jobs.items() if stored_id == "" for id in run([*qselect, "-N", name]).split()
+            ]
         return dict(_read(run(["qstat", "-f", *ids]), [*jobs])) if ids else {}
 
     def asked(self, run: Run, name: str, id: str) -> Listed | None:

@@ -37,26 +37,34 @@ def _found(
 ) -> Iterator[tuple[str, str]]:
     name, settings, learned, allocations = records
     if not has_agent:
-        last = f"the last one ran on {agent['host']} until {moment_text(agent['at_ms'])}" if agent else "none ever ran"
-        yield "no_agent", f"no agent runs ({last}): start `penstock alloc agent` where you submit batch jobs"
+        last_agent = (
+            f"the last one ran on {agent['host']} until {moment_text(agent['at_ms'])}" if agent else "none ever ran"
+        )
+        yield "no_agent", f"no agent runs ({last_agent}): start `penstock alloc agent` where you submit batch jobs"
     if name in agent.get("faults", {}):
         yield "agent_failed", f"the agent on {agent['host']} says: {agent['faults'][name]}"
+
     if settings.state == PAUSED:
         yield "paused", f"it is paused: `penstock alloc resume {name}`"
     elif settings.state != ACTIVE:
         yield "removed", "it is being removed"
+
     if learned.failures:
         tag = learned.tag
-        note = next((each.note for each in allocations if each.tag == learned.tag), "")
-        again = f"the next try is at {moment_text(learned.next_ms)}, or after `penstock alloc resume {name}`"
-        more = f"; `penstock alloc log {name}/{tag}` has its output" if learned.reason != "refused" else ""
-        yield learned.reason, f"{FAILURES[learned.reason]}: {note}; {again}{more}"
+        note = next((allocation.note for allocation in allocations if allocation.tag == learned.tag), "")
+        retry_text = f"the next try is at {moment_text(learned.next_ms)}, or after `penstock alloc resume {name}`"
+        log_hint = f"; `penstock alloc log {name}/{tag}` has its output" if learned.reason != "refused" else ""
+        yield learned.reason, f"{FAILURES[learned.reason]}: {note}; {retry_text}{log_hint}"
+
     yield from _of_jobs(records, seen.demand, seen.now_ms)
     yield from _of_allocations(records, seen)
-    heard = [each for each in allocations if each.state != WORKING or seen.pools.get(each.tag)]
-    working = sum(each.nodes for each in heard if each.is_useful and each.started_ms)
-    if working and missing_nodes(settings, learned, heard, seen) <= 0:
-        yield "enough", f"the nodes that work are enough for the jobs: {working}"
+
+    reachable = [
+        allocation for allocation in allocations if allocation.state != WORKING or seen.pools.get(allocation.tag)
+    ]
+    working_nodes = sum(allocation.nodes for allocation in reachable if allocation.is_useful and allocation.started_ms)
+    if working_nodes and missing_nodes(settings, learned, reachable, seen) <= 0:
+        yield "enough", f"the nodes that work are enough for the jobs: {working_nodes}"
 
 
 def _of_jobs(records: AllocatorRecords, demand: Sequence[KindDemand], now_ms: int) -> Iterator[tuple[str, str]]:
@@ -72,30 +80,35 @@ def _of_jobs(records: AllocatorRecords, demand: Sequence[KindDemand], now_ms: in
 
 def _of_allocations(records: AllocatorRecords, seen: Seen) -> Iterator[tuple[str, str]]:
     name, settings, _, allocations = records
-    alive = [each for each in allocations if each.is_alive]
-    for each in alive:
-        if each.state == WORKING and not seen.pools.get(each.tag):
+    alive = [allocation for allocation in allocations if allocation.is_alive]
+    for allocation in alive:
+        if allocation.state == WORKING and not seen.pools.get(allocation.tag):
             yield (
                 "not_reached",
-                f"{name}/{each.tag} runs, but the broker hears nothing of its pool: has the node lost its network? The "
-                f"agent replaces it when {settings.manager} notices that, or when you cancel its job {each.job} there",
+                f"{name}/{allocation.tag} runs, but the broker hears nothing of its pool: has the node lost its "
+                f"network? The agent replaces it when {settings.manager} notices that, or when you cancel its job "
+                f"{allocation.job} there",
             )
-    nodes = sum(each.nodes for each in alive)
+
+    nodes = sum(allocation.nodes for allocation in alive)
     if nodes + settings.nodes > settings.max_nodes:
         yield "at_max", f"it has {nodes} of at most {settings.max_nodes} nodes"
-    for each in alive:
-        age_ms = seen.now_ms - each.since_ms
-        if each.missing_ms:
-            missing = age_text((seen.now_ms - each.missing_ms) / 1000)
+
+    for allocation in alive:
+        age_ms = seen.now_ms - allocation.since_ms
+        if allocation.missing_ms:
+            missing_for = age_text((seen.now_ms - allocation.missing_ms) / 1000)
             yield (
                 "not_listed",
-                f"{settings.manager} has not listed {name}/{each.tag} for {missing}, but does not say that its job "
-                f"{each.job} has ended: until then it counts. The agent cancels it after {age_text(LOST_MS / 1000)}",
+                f"{settings.manager} has not listed {name}/{allocation.tag} for {missing_for}, but does not say that "
+                f"its job {allocation.job} has ended: until then it counts. The agent cancels it after "
+                f"{age_text(LOST_MS / 1000)}",
             )
-        elif each.state in (SUBMITTING, WAITING):
+        elif allocation.state in (SUBMITTING, WAITING):
             yield (
                 "waiting",
-                f"{name}/{each.tag} waits since {age_text(age_ms / 1000)}: {each.note or 'no reason given'}",
+                f"{name}/{allocation.tag} waits since {age_text(age_ms / 1000)}: "
+                f"{allocation.note or 'no reason given'}",
             )
-        elif each.state == STARTING and age_ms > SLOW_START_MS:
-            yield "not_reached", f"{name}/{each.tag} runs since {age_text(age_ms / 1000)}, but no pool has come"
+        elif allocation.state == STARTING and age_ms > SLOW_START_MS:
+            yield "not_reached", f"{name}/{allocation.tag} runs since {age_text(age_ms / 1000)}, but no pool has come"

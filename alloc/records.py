@@ -42,13 +42,13 @@ def pools_of(records: AllocatorRecords, pools: Iterable[PoolInfo]) -> dict[str, 
 
     Pools choose their own names, so other users' pools are ignored. They could make an allocation look idle or ready.
     """
-    users = {each.tag: each.user for each in records.allocations}
-    found: dict[str, list[PoolInfo]] = {}
+    users = {allocation.tag: allocation.user for allocation in records.allocations}
+    pools_by_tag: dict[str, list[PoolInfo]] = {}
     for pool in pools:
         name, _, tag = pool.name.rpartition("/")
         if name == records.name and tag in users and pool.user == users[tag]:
-            found.setdefault(tag, []).append(pool)
-    return found
+            pools_by_tag.setdefault(tag, []).append(pool)
+    return pools_by_tag
 
 
 class Records:
@@ -89,23 +89,25 @@ class Records:
 
         Raise NotFound if the allocator does not exist, and InvalidArgument if its settings are invalid.
         """
-        settings = learned = None
+        settings_row = learned_row = None
         with suppress(NotFound):  # The table does not exist until the first allocator is added.
-            settings, learned = self.table.get_many([f"allocators/{checked_name(name)}", f"learned/{name}"])
-        if settings is None:
+            settings_row, learned_row = self.table.get_many([f"allocators/{checked_name(name)}", f"learned/{name}"])
+        if settings_row is None:
             raise NotFound(f"there is no allocator {name}", "`penstock alloc list` shows their names")
+
         try:
-            allocator = Allocator.from_row(settings.value)
+            allocator = Allocator.from_row(settings_row.value)
         except TypeError as error:
             raise InvalidArgument(
                 f"the row allocators/{name} of the table {self.table.name} does not hold valid allocator settings",
                 f"delete it: penstock table delete {self.table.name} allocators/{name}",
             ) from error
-        known = Learned() if learned is None else Learned.from_row(learned.value)
-        if known.resumed_ms != allocator.resumed_ms:
-            known = Learned(resumed_ms=allocator.resumed_ms)
+
+        learned_state = Learned() if learned_row is None else Learned.from_row(learned_row.value)
+        if learned_state.resumed_ms != allocator.resumed_ms:
+            learned_state = Learned(resumed_ms=allocator.resumed_ms)
         allocations = (Allocation.from_row(row.value) for row in self.table.scan(f"allocations/{name}/"))
-        return AllocatorRecords(name, allocator, known, tuple(allocations))
+        return AllocatorRecords(name, allocator, learned_state, tuple(allocations))
 
     def output(self, name: str, tag: str) -> str | None:
         row = self.table.get(f"output/{name}/{tag}")
@@ -114,9 +116,9 @@ class Records:
     def agent(self, now_ms: int) -> tuple[dict[str, Any], bool]:
         """Return the status row of the most recent agent, and whether an agent is running."""
         row = self.table.get(AGENT)
-        last = {} if row is None else dict(row.value)
-        is_called = bool(last) and last["is_called"] and now_ms - last["at_ms"] < CALLED_MS
-        return last, is_called or any(True for _ in self.table.scan(f"{AGENT}/"))
+        status = {} if row is None else dict(row.value)
+        has_run_recently = bool(status) and status["is_called"] and now_ms - status["at_ms"] < CALLED_MS
+        return status, has_run_recently or any(True for _ in self.table.scan(f"{AGENT}/"))
 
     def seen(self, records: AllocatorRecords, now_ms: int, listing: Mapping[str, Listed] | None = None) -> Seen:
         """Return the broker's current view of an allocator's pools and of the jobs in its queues."""
@@ -124,19 +126,19 @@ class Records:
 
     def demand(self, allocator: Allocator) -> list[KindDemand]:
         """Return the job counts of an allocator's queues, by task and resource needs. Deleted queues are skipped."""
-        found: list[KindDemand] = []
+        kinds: list[KindDemand] = []
         for queue in allocator.queue_names:
             with suppress(NotFound):
-                found += self.client.demand(queue)
-        return found
+                kinds += self.client.demand(queue)
+        return kinds
 
     # -- operations of the agent -----------------------------------------------------------------------------------
 
     def write(self, lock: Lock, before: AllocatorRecords, learned: Learned, allocations: Iterable[Allocation]) -> None:
         """Write the records that differ from `before`. Raise Conflict if another agent holds the lock."""
-        known = {each.tag: each for each in before.allocations}
-        changed = [each for each in allocations if known.get(each.tag) != each]
-        rows = [(f"allocations/{before.name}/{each.tag}", each.to_row()) for each in changed]
+        stored = {allocation.tag: allocation for allocation in before.allocations}
+        changed = [allocation for allocation in allocations if stored.get(allocation.tag) != allocation]
+        rows = [(f"allocations/{before.name}/{allocation.tag}", allocation.to_row()) for allocation in changed]
         rows += [(f"learned/{before.name}", learned.to_row())] if learned != before.learned else []
         for first in range(0, len(rows), CHANGES_MAX):
             with self._transaction(lock) as transaction:
@@ -148,10 +150,10 @@ class Records:
             transaction.put(self.table.name, key, value)
 
     def forget(self, lock: Lock, name: str, allocations: Sequence[Allocation]) -> None:
-        for each in allocations:
+        for allocation in allocations:
             with self._transaction(lock) as transaction:
-                transaction.delete(self.table.name, f"allocations/{name}/{each.tag}")
-                transaction.delete(self.table.name, f"output/{name}/{each.tag}")
+                transaction.delete(self.table.name, f"allocations/{name}/{allocation.tag}")
+                transaction.delete(self.table.name, f"output/{name}/{allocation.tag}")
 
     def remove(self, lock: Lock, records: AllocatorRecords) -> None:
         """Delete an allocator that has no running allocations left."""

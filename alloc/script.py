@@ -50,8 +50,8 @@ def script_of(
 
 
 def _pool_options(allocator: Allocator, allocation: Allocation) -> Sequence[str]:
-    words = [word for queue in allocator.queues for word in ("--queue", queue)]
-    words += ["--tasks", allocator.tasks] if allocator.tasks else []
-    words += ["--hosts", "auto"] if allocator.is_world else []
-    words += [] if allocation.is_lasting else ["--idle", duration_text(allocator.idle_ms)]
-    return [*words, "--save", duration_text(allocator.save_ms), *shlex.split(allocator.pool)]
+    argv = [argument for queue in allocator.queues for argument in ("--queue", queue)]
+    argv += ["--tasks", allocator.tasks] if allocator.tasks else []
+    argv += ["--hosts", "auto"] if allocator.is_world else []
+    argv += [] if allocation.is_lasting else ["--idle", duration_text(allocator.idle_ms)]
+    return [*argv, "--save", duration_text(allocator.save_ms), *shlex.split(allocator.pool)]

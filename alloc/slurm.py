@@ -36,8 +36,8 @@ _UNCHANGED: Final = ("nice", "-n0")  # This prefix does nothing, but env would t
 # forever, which can happen because `sbatch` accepts jobs that exceed a limit. A per-job or per-node limit can never be
 # met. A limit on all jobs of a user, an account or a quality of service (QOS) is met once other jobs end.
 REASONS: Final = [
-    (re.compile(pattern), words, is_hopeless)
-    for pattern, words, is_hopeless in [
+    (re.compile(pattern), explanation, is_hopeless)
+    for pattern, explanation, is_hopeless in [
         ("AccountNotAllowed", "the partition does not accept this account", True),
         ("BadConstraints", "no node has what the options ask for", True),
         ("DependencyNeverSatisfied", "the job on which it depends has failed", True),
@@ -151,40 +151,47 @@ class Slurm(Manager):
         names = _hosts_in(run, environment.get("SLURM_JOB_NODELIST", ""))
         counts = re.findall(r"(\d+)(?:\(x(\d+)\))?", environment.get("SLURM_JOB_CPUS_PER_NODE", ""))
         cpus = [int(count) for count, times in counts for _ in range(int(times or 1))]
+
         # --overlap lets the step share its CPUs with the script's own step, and with the steps that MPI starts.
         srun = ["srun", "--quiet", "--export=ALL", "--overlap", "--mpi=none", "--cpu-bind=none", "--input=none"]
         srun += ["--nodes=1", "--ntasks=1", "--ntasks-per-node=1"]
         restore = ["env", *(f"-u{name}" for name in SET_BY_SRUN)]
         restore += [f"{name}={environment[name]}" for name in SET_BY_SRUN if name in environment]
+
         gpus = _gpus_by_host(run, environment, names)
         nodes = []
         for name, count in zip(names, chain(cpus, repeat(1)), strict=False):
-            own = [*srun, f"--nodelist={name}", f"--cpus-per-task={count}"]
+            launcher = [*srun, f"--nodelist={name}", f"--cpus-per-task={count}"]
             if name in gpus:
-                unset = [f"-u{each}" for each in filter(OF_GPUS.fullmatch, environment)]
+                unset = [f"-u{variable}" for variable in filter(OF_GPUS.fullmatch, environment)]
                 # Slurm refuses a --gres above the job's smallest node, and not every site supports --gpus.
-                is_more = gpus[name] > min(gpus.values())
-                own = ["env", *unset, *own, f"--gpus={gpus[name]}" if is_more else f"--gres={gres_of(gpus[name])}"]
-            nodes.append(Node(name, count, [*own, *restore, *_UNCHANGED], gpus.get(name)))
+                is_above_smallest = gpus[name] > min(gpus.values())
+                launcher = [
+                    "env",
+                    *unset,
+                    *launcher,
+                    f"--gpus={gpus[name]}" if is_above_smallest else f"--gres={gres_of(gpus[name])}",
+                ]
+            nodes.append(Node(name, count, [*launcher, *restore, *_UNCHANGED], gpus.get(name)))
         return nodes
 
     def pools_hold_cpus(self, run: Run) -> bool:
         # Since 22.05, the CPUs of a step with --overlap count as free.
-        found = re.search(r"slurm\S* (\d+)\.(\d+)", run(["srun", "--version"]))
-        return not found or (int(found[1]), int(found[2])) < (22, 5)
+        match = re.search(r"slurm\S* (\d+)\.(\d+)", run(["srun", "--version"]))
+        return not match or (int(match[1]), int(match[2])) < (22, 5)
 
     def own_end(self, run: Run, id: str) -> str:
         # The id may also name a whole array or heterogeneous job, whose other parts end at other times.
-        printed = run(["env", "SLURM_TIME_FORMAT=%s", "squeue", "-h", "-j", id, "-o", "%A %e"])
-        return found[1] if (found := re.search(rf"(?m)^{re.escape(id)} (\d+)$", printed)) else ""
+        output = run(["env", "SLURM_TIME_FORMAT=%s", "squeue", "-h", "-j", id, "-o", "%A %e"])
+        return match[1] if (match := re.search(rf"(?m)^{re.escape(id)} (\d+)$", output)) else ""
 
     def most_nodes(self, run: Run, id: str) -> int | None:
         partitions = run(["squeue", "-h", "-j", id, "-o", "%P"]).split()
         sizes = []
         if partitions:
             for name in partitions[-1].split(","):
-                shown = run(["scontrol", "--all", "show", "partition", name])
-                sizes.append(min(map(int, re.findall(r"\b(?:Total|Max)Nodes=(\d+)", shown)), default=0))
+                details = run(["scontrol", "--all", "show", "partition", name])
+                sizes.append(min(map(int, re.findall(r"\b(?:Total|Max)Nodes=(\d+)", details)), default=0))
         return max(sizes) if sizes and all(sizes) else None  # An empty partition may get dynamic nodes.
 
     def given(self, script: str) -> list[str]:
@@ -192,20 +199,23 @@ class Slurm(Manager):
 
         This is needed because variables such as SBATCH_PARTITION override the script, but not the command line.
         """
-        head = takewhile(lambda line: line.startswith("#"), script.splitlines())
-        return [word for line in head if line.startswith(DIRECTIVE) for word in shlex.split(line[len(DIRECTIVE) :])]
+        header = takewhile(lambda line: line.startswith("#"), script.splitlines())
+        return [word for line in header if line.startswith(DIRECTIVE) for word in shlex.split(line[len(DIRECTIVE) :])]
 
     def listed(self, run: Run, jobs: Jobs) -> dict[str, Listed]:
         """Return the state of those `jobs` that squeue lists. A job stays listed for a few minutes after it ends."""
         names = [*jobs]
-        found = dict[str, Listed]()
+        listed_jobs = dict[str, Listed]()
         for first in range(0, len(names), NAMES_MAX):
-            some = names[first : first + NAMES_MAX]
-            found |= dict(_read(run([*LISTED, "--me", f"--name={','.join(some)}"]), some))
-        if any(each.is_doubtful for each in found.values()) and _lacks_accounting(run):
+            chunk = names[first : first + NAMES_MAX]
+            listed_jobs |= dict(_read(run([*LISTED, "--me", f"--name={','.join(chunk)}"]), chunk))
+
+        if any(job.is_doubtful for job in listed_jobs.values()) and _lacks_accounting(run):
             note = f"it waits for the scheduler ({NO_ACCOUNT} means nothing without accounting)"
-            found |= {name: Listed(each.job, WAITING, note) for name, each in found.items() if each.is_doubtful}
-        return found
+            listed_jobs |= {
+                name: Listed(job.job, WAITING, note) for name, job in listed_jobs.items() if job.is_doubtful
+            }
+        return listed_jobs
 
     def asked(self, run: Run, name: str, id: str) -> Listed | None:
         try:
@@ -231,19 +241,21 @@ def _gpus_by_host(run: Run, environment: Mapping[str, str], hosts: Sequence[str]
     """Return the job's number of GPUs on each host, or nothing if a step gets all of them without asking."""
     if not any(OF_GPUS.fullmatch(name) and "GPU" in f"{name} {value}".upper() for name, value in environment.items()):
         return {}
+
     id = environment.get(Slurm.JOB, "")
-    found = dict[str, int]()
-    here = environment.get("SLURM_GPUS_ON_NODE", "")
+    gpus = dict[str, int]()
+    local_gpus = environment.get("SLURM_GPUS_ON_NODE", "")
     with suppress(ManagerFailed):  # Some sites hide scontrol. Their nodes are then taken to be like this node.
         jobs = re.split(r"(?m)^JobId=", run(["scontrol", "--details", "show", "job", id]))
-        own = next((job for job in jobs if job.startswith(f"{id} ")), "")
-        for some, gres in re.findall(r"(?m)^ +Nodes=(\S+) CPU_IDs=.* GRES=(\S*)", own):
+        our_job = next((job for job in jobs if job.startswith(f"{id} ")), "")
+        for host_list, gres in re.findall(r"(?m)^ +Nodes=(\S+) CPU_IDs=.* GRES=(\S*)", our_job):
             counts = re.findall(r"\bgpu(?::[^:,(]+)?(?::|\(CNT:)(\d+)(?=[(),]|$)", gres)
-            found |= dict.fromkeys(_hosts_in(run, some), sum(map(int, counts)))
-    if any(found.values()):
-        return found
-    if here.isdecimal():
-        return dict.fromkeys(hosts, int(here))
+            gpus |= dict.fromkeys(_hosts_in(run, host_list), sum(map(int, counts)))
+
+    if any(gpus.values()):
+        return gpus
+    if local_gpus.isdecimal():
+        return dict.fromkeys(hosts, int(local_gpus))
     return {}
 
 
@@ -256,11 +268,11 @@ def _lacks_accounting(run: Run) -> bool:
 
 def _read(text: str, names: Sequence[str]) -> Iterator[tuple[str, Listed]]:
     """Parse the output of squeue. Skip malformed lines, which are site notices or parts of multi-line job names."""
-    known = {*names}
+    our_names = {*names}
     for line in text.splitlines():
         match line.split("|", 4):
             case [job, name, state, reason, start]:
-                if name in known:
+                if name in our_names:
                     yield name, _listed(job, state, reason.strip("()").partition(",")[0], start)
             case _:
                 _skip(line)
@@ -278,10 +290,13 @@ def _listed(job: str, state: str, reason: str, start: str) -> Listed:
     if state in BOOTING:
         return Listed(job, WAITING, f"its node is booting ({state})")
     if state in QUEUED:
-        words, is_hopeless = _why(reason)
+        explanation, is_hopeless = _why(reason)
         if is_hopeless or reason == NO_ACCOUNT:
-            return Listed(job, WAITING, words, is_hopeless, is_doubtful=not is_hopeless)
-        return Listed(job, WAITING, words if start == "N/A" else f"{words}; Slurm expects its start at {start}")
+            return Listed(job, WAITING, explanation, is_hopeless, is_doubtful=not is_hopeless)
+        return Listed(
+            job, WAITING, explanation if start == "N/A" else f"{explanation}; Slurm expects its start at {start}"
+        )
+
     if state not in HOW and state not in OVER:
         return Listed(job, STARTING)
     note = f"Slurm says {state} ({reason})" if state in HOW and reason != "None" else ""
@@ -290,7 +305,7 @@ def _listed(job: str, state: str, reason: str, start: str) -> Listed:
 
 def _why(reason: str) -> tuple[str, bool]:
     """Explain a reason code that squeue gives for a pending job, and return whether the job would wait forever."""
-    for pattern, words, is_hopeless in REASONS:
+    for pattern, explanation, is_hopeless in REASONS:
         if pattern.fullmatch(reason):
-            return f"{words} ({reason})", is_hopeless
+            return f"{explanation} ({reason})", is_hopeless
     return reason, False

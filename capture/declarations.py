@@ -34,8 +34,8 @@ def drop_random_hash(code: CodeType) -> CodeType:
     if not is_of_attrs or os.environ.get("PYTHONHASHSEED", "").isdigit():
         return code
     # Since Python 3.14, even the instructions depend on that number's sign. The names say which fields are hashed.
-    kept = {name: getattr(code, name) for name in ("co_name", "co_qualname", "co_names", "co_firstlineno")}
-    return (lambda: None).__code__.replace(**kept)
+    stable_fields = {name: getattr(code, name) for name in ("co_name", "co_qualname", "co_names", "co_firstlineno")}
+    return (lambda: None).__code__.replace(**stable_fields)
 
 
 def list_declarations(cls: Any, names: Set[str], had_copies: bool) -> list[object]:
@@ -43,11 +43,11 @@ def list_declarations(cls: Any, names: Set[str], had_copies: bool) -> list[objec
 
     `had_copies` says that 0.8.0 sent the class with copies of the markers of `dataclasses`, such as `MISSING`.
     """
-    found = [*_list_descriptions(cls, names), *_list_decorators(cls)]
-    found += _list_members(cls, names) if issubclass(cls, Enum) else _list_order(cls, names)
+    declarations = [*_list_descriptions(cls, names), *_list_decorators(cls)]
+    declarations += _list_members(cls, names) if issubclass(cls, Enum) else _list_order(cls, names)
     if had_copies and _uses_markers(cls, names):
-        found.append("markers")
-    return found
+        declarations.append("markers")
+    return declarations
 
 
 def has_factory(cls: type) -> bool:
@@ -67,8 +67,12 @@ def _list_descriptions(cls: Any, names: Set[str]) -> Iterator[object]:
 def _list_decorators(cls: Any) -> Iterator[object]:
     """Yield the arguments of pydantic's decorators. Their functions are ordinary attributes."""
     for kind in _DECORATORS:
-        for each in getattr(vars(cls).get("__pydantic_decorators__"), kind, {}).values():
-            yield kind, each.cls_var_name, [getattr(each.info, name, None) for name in ("fields", "mode", "when_used")]
+        for decorator in getattr(vars(cls).get("__pydantic_decorators__"), kind, {}).values():
+            yield (
+                kind,
+                decorator.cls_var_name,
+                [getattr(decorator.info, name, None) for name in ("fields", "mode", "when_used")],
+            )
 
 
 def _list_members(cls: Any, names: Set[str]) -> Iterator[object]:
@@ -91,6 +95,8 @@ def _list_order(cls: Any, names: Set[str]) -> Iterator[object]:
 def _uses_markers(cls: Any, names: Set[str]) -> bool:
     if not hasattr(cls, "__dataclass_fields__"):
         return False
-    makers = {name for base in cls.__mro__ for name, each in vars(base).items() if type(each) is classmethod}
-    is_built = not names.isdisjoint({cls.__name__, "type", "__class__", *makers})
+    class_methods = {
+        name for base in cls.__mro__ for name, attribute in vars(base).items() if type(attribute) is classmethod
+    }
+    is_built = not names.isdisjoint({cls.__name__, "type", "__class__", *class_methods})
     return "MISSING" in names or (is_built and has_factory(cls))

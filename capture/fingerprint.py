@@ -92,14 +92,14 @@ def digest_of_parts(parts: Parts) -> bytes:
 
 
 @contextmanager
-def doubting(what: str) -> Iterator[None]:
-    """Turn any exception of the block into a Doubt about `what`. Pickling methods can raise anything."""
+def doubting(subject: str) -> Iterator[None]:
+    """Turn any exception of the block into a Doubt about `subject`. Pickling methods can raise anything."""
     try:
         yield
     except Doubt:
         raise
     except Exception as error:
-        raise Doubt(f"{what} has no fingerprint ({type(error).__name__}: {error})") from error
+        raise Doubt(f"{subject} has no fingerprint ({type(error).__name__}: {error})") from error
 
 
 class Digests(NamedTuple):
@@ -116,9 +116,11 @@ class Fingerprint:
     For a class or a function in an argument, `callee` has the names in the code that receives it.
     """
 
-    def __init__(self, function: Any, scope: Scope, what: str = "the function", callee: Set[str] | None = None) -> None:
+    def __init__(
+        self, function: Any, scope: Scope, label: str = "the function", callee: Set[str] | None = None
+    ) -> None:
         walker = _CodeWalker(scope, callee)
-        self.parts = walker.parts_of(function, what)
+        self.parts = walker.parts_of(function, label)
         self._written = walker.written
         self.digest = digest_of_parts(self.parts)
         self.function = function
@@ -143,7 +145,10 @@ class Fingerprint:
     @cached_property
     def _sees_order_of_keywords(self) -> bool:
         try:
-            return any(it.kind is it.VAR_KEYWORD for it in inspect.signature(self.function).parameters.values())
+            return any(
+                parameter.kind is parameter.VAR_KEYWORD
+                for parameter in inspect.signature(self.function).parameters.values()
+            )
         except (TypeError, ValueError, NameError):  # The function has no signature, as `dict` has none.
             return True
 
@@ -156,8 +161,8 @@ class Fingerprint:
         if not self._scope.is_versioned and not self._scope.task_module and any(map(_is_class_with_factory, flat)):
             digest = hashed("markers", [digest])  # The code can call a class that it gets, without naming it.
         # Such a global is not sent with the call, so the worker has whatever value an earlier call has left there.
-        if named := self._unread.intersection(referenced(walker.queries)):
-            raise Doubt(f"a query in its arguments reads the global {min(named)}")
+        if queried_names := self._unread.intersection(referenced(walker.queries)):
+            raise Doubt(f"a query in its arguments reads the global {min(queried_names)}")
         return digest, walker.is_plain, walker.has_order
 
     def forget_arguments(self) -> None:
@@ -206,13 +211,13 @@ class _CodeWalker(Digester):
         self._names: set[str] = set()  # all variable and attribute names in the user's code that was reached
         self._queried: list[dict[str, Any]] = []  # the namespaces of the functions that may run a query of pandas
 
-    def parts_of(self, value: Any, what: str) -> Parts:
+    def parts_of(self, value: Any, label_of_value: str) -> Parts:
         if isinstance(value, ModuleType):  # The code that receives a module may use any of its attributes.
             self._names |= _ANY_ATTRIBUTE
         if type(value) is FunctionType and not self._is_argument:
             self._named.add(value.__name__)
-        with doubting(what):
-            self._parts[what] = self.digest(value)
+        with doubting(label_of_value):
+            self._parts[label_of_value] = self.digest(value)
         if not self._scope.is_versioned:
             while (
                 self._waiting
@@ -231,7 +236,9 @@ class _CodeWalker(Digester):
 
     def unread_globals(self) -> frozenset[str]:
         """Return the globals that a query could read, and that are not among the parts."""
-        return frozenset(name for each in self._queried for name in each if (id(each), name) not in self._visited)
+        return frozenset(
+            name for namespace in self._queried for name in namespace if (id(namespace), name) not in self._visited
+        )
 
     def of_code(self, value: FunctionType | type | ModuleType) -> bytes:
         if isinstance(value, ModuleType):
@@ -241,6 +248,7 @@ class _CodeWalker(Digester):
                 return hashed(f"module {stored_name(str(namespace.get('__name__')))}", ())
             self._modules.append(namespace)
             return hashed(f"module {self._label(namespace)}", ())
+
         home = attributes_of(sys.modules.get(value.__module__))
         is_static = isinstance(value, type) and not value.__flags__ & _HEAP_TYPE
         is_own = bool(home) and self._reach(home)
@@ -249,12 +257,13 @@ class _CodeWalker(Digester):
                 raise Doubt(f"the code uses {value.__qualname__}, so it may run any other code")
             self._packages.add(str(value.__module__).partition(".")[0])
             return hashed(name, ())
+
         name = f"{self._label(home) if is_own else value.__module__}:{value.__qualname__}"
         if isinstance(value, type):
             return namesakes.note(value, self._of_class(value, name))
         if definitions.is_dispatcher(value):  # Its closure has a cache, and its module is part of `name`.
             implementations, attributes = definitions.dispatcher_state(value)
-            return self.of_all(name, implementations, [it for it in attributes.items() if it[0] != "__module__"])
+            return self.of_all(name, implementations, [item for item in attributes.items() if item[0] != "__module__"])
         return self._of_function(value, name)
 
     def _of_class(self, cls: type, name: str) -> bytes:
@@ -288,10 +297,12 @@ class _CodeWalker(Digester):
             raise Doubt(f"{code.co_qualname} uses {name}, so it may run any code or read any variable")
         if {"sys", "path"} <= names and (missing := [name for name in imports_of(code) if not _can_import(name)]):
             raise Doubt(f"{code.co_qualname} imports {min(missing)} from a directory that it adds to sys.path")
+
         if LOOK_UPS & names:
             if _builds_reference(code):
                 raise Doubt(f"{code.co_qualname} builds a query that may read any variable")
             self._queried.append(namespace)
+
         self._names |= names
         self._named.update(used)
         self._codes.append(code)
@@ -331,19 +342,19 @@ class _CodeWalker(Digester):
                     self.written.add("get_type_hints")  # The evaluator may be in code that this walk does not reach.
                     # The fields of a pydantic model already count with their evaluated annotations.
                     self._visit_hinted(() if "__pydantic_fields__" in vars(cls) else hinted)
-                if found := list_declarations(cls, self.written, self._had_copies):
-                    self._parts[label] = self.of_all("", self._parts.get(label), found)
+                if declarations := list_declarations(cls, self.written, self._had_copies):
+                    self._parts[label] = self.of_all("", self._parts.get(label), declarations)
         return bool(self._waiting)
 
     def _add_signatures(self) -> bool:
         """Add the annotations of the functions that an evaluator may get, and return whether they lead to globals."""
         while self._functions and self.written & (EVALUATORS - {"TypeAdapter"}):
             name = (function := self._functions.pop(0)).__name__
-            is_only_called = name in self._named and not any(name in _passed_globals(it) for it in self._codes)
+            is_only_called = name in self._named and not any(name in _passed_globals(code) for code in self._codes)
             if not is_only_called or function.__globals__.get(name) is not function:
                 with doubting(label := f"the declaration of {name}"):
-                    if found := [*read_annotations(function).items()]:
-                        self._parts[label] = self.of_all("", self._parts.get(label), found)
+                    if annotations := [*read_annotations(function).items()]:
+                        self._parts[label] = self.of_all("", self._parts.get(label), annotations)
                         self._visit_hinted(find_hinted_globals(function))  # Another call may have sent them.
         return bool(self._waiting)
 
@@ -362,9 +373,9 @@ class _CodeWalker(Digester):
             namespace = attributes_of(sys.modules[name])
             used = _names_in_calls(source.text)
             self._names |= {"argv"}.intersection(used)
-            for each in used:
-                if type(namespace.get(each, self)) in ATOMS:
-                    self._visit(namespace, each)
+            for variable in used:
+                if type(namespace.get(variable, self)) in ATOMS:
+                    self._visit(namespace, variable)
         return bool(self._waiting)
 
     def _reach(self, namespace: dict[str, Any]) -> bool:
@@ -373,11 +384,13 @@ class _CodeWalker(Digester):
         path = namespace.get("__file__")
         if attributes_of(sys.modules.get(name)) is not namespace:  # The code was generated, or loaded from a path.
             return True
+
         if name == "__main__" and self._scope.task_module != name:
             return True
         if name == "__main__" or (isinstance(path, str) and modules.is_own(name, path, self._package)):
             self._loaded[name] = self._label(namespace)
             return True
+
         self._packages.add(name.partition(".")[0])
         label = f"the compiled module {name}"
         if isinstance(path, str) and label not in self._parts and modules.is_own_extension(name, path):
@@ -396,28 +409,33 @@ class _CodeWalker(Digester):
         return self._labels[id(namespace)]
 
     def _add_sources(self) -> None:
-        known = self._scope.read({*self._loaded, *self._imported} - {"__main__"})
+        sources = self._scope.read({*self._loaded, *self._imported} - {"__main__"})
         roots: Sources = {}
         for name, label in self._loaded.items():
-            source = script() if name == "__main__" else known.get(name)
+            source = script() if name == "__main__" else sources.get(name)
             if source is None:
                 raise Doubt(f"the source of {label} cannot be read")
             roots[label] = Source(source.path, _normalized(source.text))
+
         # The functions of modules that are imported only when the job runs were not visited, so search their text.
-        late = modules.reachable({}, self._imported, known, self._package)
-        for name, source in sorted(late.items()):
-            if found := _OPAQUE_IMPORT.search(_normalized(source.text)):
-                raise Doubt(f"the module {name} uses {found[1].decode()}, so it may run any code")
+        late_sources = modules.reachable({}, self._imported, sources, self._package)
+        for name, source in sorted(late_sources.items()):
+            if match := _OPAQUE_IMPORT.search(_normalized(source.text)):
+                raise Doubt(f"the module {name} uses {match[1].decode()}, so it may run any code")
+
         loads_pickles = _UNPICKLERS & (self._packages | self._imported) or "read_pickle" in self._names
         reached = (
-            late
-            | modules.reachable(roots, (), known, self._package)
-            | (known if loads_pickles and self._scope.has_bundle else {})
+            late_sources
+            | modules.reachable(roots, (), sources, self._package)
+            | (sources if loads_pickles and self._scope.has_bundle else {})
         )
         for name, source in reached.items():
             self._parts[f"the module {name}"] = sha256(_normalized(source.text)).digest()
+
         uses_argv = not self._names.isdisjoint({"argv", "parse_args", "parse_known_args"})
-        if self._scope.has_argv and (uses_argv or any(re.search(b"argv|parse_", it.text) for it in late.values())):
+        if self._scope.has_argv and (
+            uses_argv or any(re.search(b"argv|parse_", late_source.text) for late_source in late_sources.values())
+        ):
             self._parts["the command line"] = self.digest(sys.argv[1:])
 
 
@@ -446,8 +464,8 @@ def _name_of(module: ModuleType | None) -> str:
 
 def _builds_reference(code: CodeType) -> bool:
     """Return whether a function has a string such as "x > @" or "x > @{}", to which it adds a variable's name."""
-    strings = (each for inner in codes_in(code) for each in inner.co_consts if isinstance(each, str))
-    return any(re.search(r"[^\w.]@($|[{%])", each) for each in strings)
+    strings = (string for inner in codes_in(code) for string in inner.co_consts if isinstance(string, str))
+    return any(re.search(r"[^\w.]@($|[{%])", string) for string in strings)
 
 
 def _can_import(name: str) -> bool:
@@ -459,9 +477,11 @@ def _can_import(name: str) -> bool:
 def _names_in_calls(text: bytes) -> tuple[str, ...]:
     """Return the variable and attribute names in the calls that a module makes only for their side effects."""
     with suppress(SyntaxError, ValueError):
-        nodes = (it for node in ast.parse(text).body if isinstance(node, ast.Expr) for it in ast.walk(node))
+        nodes = (child for node in ast.parse(text).body if isinstance(node, ast.Expr) for child in ast.walk(node))
         return tuple(
-            it.id if isinstance(it, ast.Name) else it.attr for it in nodes if isinstance(it, ast.Name | ast.Attribute)
+            child.id if isinstance(child, ast.Name) else child.attr
+            for child in nodes
+            if isinstance(child, ast.Name | ast.Attribute)
         )
     return ()
 
@@ -471,11 +491,11 @@ def _is_class_with_factory(value: Any) -> bool:
 
 
 def _found_in(namespace: Mapping[str, Any], qualname: str) -> object:
-    first, *rest = qualname.split(".")
-    found = namespace.get(first)
-    for name in rest:
-        found = getattr(found, name, None)
-    return found
+    first, *attributes = qualname.split(".")
+    value = namespace.get(first)
+    for name in attributes:
+        value = getattr(value, name, None)
+    return value
 
 
 def _contents(cell: Any) -> tuple[Any, ...]:
@@ -489,17 +509,22 @@ def _contents(cell: Any) -> tuple[Any, ...]:
 def _names_in(code: CodeType) -> tuple[tuple[str, ...], frozenset[str]]:
     """Return the globals that a function reads, in order, and all its global and attribute names."""
     codes = [*codes_in(code)]
-    instructions = (each for inner in codes for each in dis.get_instructions(inner))
+    instructions = (instruction for inner in codes for instruction in dis.get_instructions(inner))
     loads = ("LOAD_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS")
-    used = tuple(dict.fromkeys(each.argval for each in instructions if each.opname in loads))
+    used = tuple(dict.fromkeys(instruction.argval for instruction in instructions if instruction.opname in loads))
     return used, frozenset(name for inner in codes for name in inner.co_names)
 
 
 @lru_cache(maxsize=10_000)
 def _passed_globals(code: CodeType) -> frozenset[str]:
     """Return the globals that a function loads without calling them. For a call, the lowest bit of `arg` is set."""
-    loads = (each for inner in codes_in(code) for each in dis.get_instructions(inner) if each.opname == "LOAD_GLOBAL")
-    return frozenset(each.argval for each in loads if not (each.arg or 0) & 1)
+    loads = (
+        instruction
+        for inner in codes_in(code)
+        for instruction in dis.get_instructions(inner)
+        if instruction.opname == "LOAD_GLOBAL"
+    )
+    return frozenset(instruction.argval for instruction in loads if not (instruction.arg or 0) & 1)
 
 
 def _digest_of_bytecode(code: CodeType) -> bytes:
@@ -525,7 +550,7 @@ def _normalized(text: bytes) -> bytes:
     """Return a module's source without comments, layout and the block under `if __name__ == "__main__":`."""
     try:
         tree = ast.parse(text)
-        tree.body = [kept for node in tree.body for kept in _when_imported(node)]
+        tree.body = [statement for node in tree.body for statement in _when_imported(node)]
         return ast.unparse(tree).encode(errors="backslashreplace")
     except (SyntaxError, ValueError, RecursionError):
         return text

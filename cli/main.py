@@ -102,7 +102,7 @@ SECTIONS: Final = {
         "completion": ("commands.shell_completion", "Print a completion script for bash, zsh or fish."),
     },
 }
-COMMANDS: Final = {title: {name: it[0] for name, it in commands.items()} for title, commands in SECTIONS.items()}
+COMMANDS: Final = {title: {name: entry[0] for name, entry in commands.items()} for title, commands in SECTIONS.items()}
 
 
 class TopLevel(Root):
@@ -193,11 +193,11 @@ def run(arguments: Sequence[str] | None = None) -> int:
     except ModuleNotFoundError as error:
         if error.name not in NOT_ON_WINDOWS:
             raise
-        away = Refused(
+        refusal = Refused(
             "Windows lacks what this command needs", "run it in WSL 2 or on a Linux host, and connect with --endpoint"
         )
-        _print_last_error(away, arguments)
-        return exit_code(away)
+        _print_last_error(refusal, arguments)
+        return exit_code(refusal)
     return code if isinstance(code, int) else OK
 
 
@@ -209,31 +209,32 @@ def main(arguments: Sequence[str] | None = None) -> NoReturn:
 def _main(arguments: Sequence[str] | None) -> int:
     # SIGTERM raises SystemExit, so that private brokers are stopped and temporary directories removed on the way out.
     # Commands that run until a signal comes install handlers of their own.
-    ended: list[int] = []
+    received_signals: list[int] = []
 
-    def end(number: int, frame: FrameType | None) -> NoReturn:
-        ended.append(number)
+    def on_sigterm(number: int, frame: FrameType | None) -> NoReturn:
+        received_signals.append(number)
         sys.exit(TERMINATED)
 
-    signal.signal(signal.SIGTERM, end)
+    signal.signal(signal.SIGTERM, on_sigterm)
     # Skip the garbage collection at exit, which would take a quarter of a short command's run time.
     atexit.register(gc.freeze)
     _skip_first_collections()
     output.prepare()
+
     try:
-        with _repeating_lost_signals(ended):
+        with _repeating_lost_signals(received_signals):
             code = run(arguments)
     except BrokenPipeError:  # The pipe on stderr is closed too.
         _drop_output(sys.stdout, sys.stderr)
         code = BROKEN_PIPE
     except BaseException as error:
         # Code that the signal interrupts, such as the import of a C module, may turn SystemExit into another exception.
-        if ended and not isinstance(error, SystemExit):
+        if received_signals and not isinstance(error, SystemExit):
             sys.exit(TERMINATED)
         if _is_printed_at_exit(error):
             sys.stderr = _choose_error_stream(arguments)
         raise
-    return TERMINATED if ended else code
+    return TERMINATED if received_signals else code
 
 
 def _is_printed_at_exit(error: BaseException) -> bool:
@@ -246,35 +247,35 @@ def _is_printed_at_exit(error: BaseException) -> bool:
 @contextmanager
 def _repeating_lost_signals(received: Sequence[int]) -> Iterator[None]:
     """Send a signal again if its SystemExit was raised in a finalizer, where Python ignores all exceptions."""
-    usual = sys.unraisablehook
+    old_hook = sys.unraisablehook
     timers: list[threading.Timer] = []
 
-    def repeat(ignored: sys.UnraisableHookArgs) -> None:
-        usual(ignored)
+    def on_unraisable(ignored: sys.UnraisableHookArgs) -> None:
+        old_hook(ignored)
         if received and isinstance(ignored.exc_value, SystemExit) and ignored.exc_value.code == TERMINATED:
             # Without a delay, the handler would run within this hook, whose exceptions are ignored too.
             timers.append(threading.Timer(REPEAT_S, os.kill, (os.getpid(), received[-1])))
             timers[-1].start()
 
-    sys.unraisablehook = repeat
+    sys.unraisablehook = on_unraisable
     try:
         yield
     finally:
-        if sys.unraisablehook is repeat:  # Otherwise the user's code has set a hook.
-            sys.unraisablehook = usual
+        if sys.unraisablehook is on_unraisable:  # Otherwise the user's code has set a hook.
+            sys.unraisablehook = old_hook
         for timer in timers:
             timer.cancel()
 
 
 def _skip_first_collections() -> None:
     """Keep the garbage collector away from the first objects, which are the modules that the command imports."""
-    usual = gc.get_threshold()
+    old_thresholds = gc.get_threshold()
 
     def resume(phase: str, details: dict[str, int]) -> None:
         gc.callbacks.remove(resume)
         gc.freeze()
         if gc.get_threshold()[0] == IMPORTED_OBJECTS:  # Otherwise the user's code has set a threshold.
-            gc.set_threshold(*usual)
+            gc.set_threshold(*old_thresholds)
 
     gc.callbacks.append(resume)
     gc.set_threshold(IMPORTED_OBJECTS)
@@ -289,6 +290,7 @@ def _drop_output(*streams: TextIO) -> None:
 def _print_usage_error(error: click.ClickException, arguments: Sequence[str] | None) -> None:
     context = error.ctx if isinstance(error, click.UsageError) else None
     path = context.command_path if context is not None else "penstock"
+
     message = error.format_message()
     hint = getattr(error, "hint", "")
     if isinstance(error, click.NoSuchOption) and (hint := option_hint(error)):
@@ -296,6 +298,7 @@ def _print_usage_error(error: click.ClickException, arguments: Sequence[str] | N
     if context is not None:
         hint = hint or arguments_hint(error, context)
     hint = hint or f"see {path} --help"
+
     if path == "penstock cluster add":  # `cluster create` and `cluster new` are aliases of this command.
         from ..protocol.option_hints import NEW_CLUSTER  # Only errors need this table.
 
@@ -324,9 +327,9 @@ class UsageError(PenstockError):
 
 def _json_asked(arguments: Sequence[str] | None) -> bool:
     """Return whether JSON output was requested. Reads the raw arguments, since click may fail before it parses them."""
-    words = list(sys.argv[1:] if arguments is None else arguments)
-    end = words.index("--") if "--" in words else len(words)
-    return "--json" in words[:end] or os.environ.get("PENSTOCK_JSON", "").lower() in (
+    argv = list(sys.argv[1:] if arguments is None else arguments)
+    end = argv.index("--") if "--" in argv else len(argv)
+    return "--json" in argv[:end] or os.environ.get("PENSTOCK_JSON", "").lower() in (
         "1",
         "true",
         "yes",

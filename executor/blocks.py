@@ -47,15 +47,15 @@ class _BlockCall(Call):
 
 
 class BlockFuture(JobFuture):
-    """The future of a block. `singles` submits the block's calls from a given number on, and returns their futures."""
+    """The future of a block. `submit_singles` submits its calls from a given number on, and returns their futures."""
 
     _call_class = _BlockCall
     rest: Sequence[JobFuture] = ()  # the futures of the calls that the block has left to single jobs
 
-    def __init__(self, count: int, singles: Callable[[int], list[JobFuture]], *arguments: Any) -> None:
+    def __init__(self, count: int, submit_singles: Callable[[int], list[JobFuture]], *arguments: Any) -> None:
         super().__init__(*arguments)
         self.count = count
-        self._singles = singles
+        self._singles = submit_singles
 
     def set_result(self, result: Any) -> None:
         if len(result[0]) < self.count and not self._call.is_withdrawn and not self.done():
@@ -65,22 +65,26 @@ class BlockFuture(JobFuture):
 
     def results(self, timeout: float | None) -> Iterable[Any]:
         """Wait for the block, and return the results of the calls that it has run. A failed call raises in its turn."""
-        plain, packed, errors = self.result(timeout)
-        is_whole = len(plain) + len(self.rest) == self.count
-        return plain if is_whole and not packed and not errors else self._decoded(plain, packed, errors, is_whole)
+        results, packed, errors = self.result(timeout)
+        is_complete = len(results) + len(self.rest) == self.count
+        return (
+            results
+            if is_complete and not packed and not errors
+            else self._decoded(results, packed, errors, is_complete)
+        )
 
     def _decoded(
-        self, plain: list[Any], packed: dict[int, bytes], errors: dict[int, bytes], is_whole: bool
+        self, results: list[Any], packed: dict[int, bytes], errors: dict[int, bytes], is_complete: bool
     ) -> Iterator[Any]:
         call = self._call
         load: Callable[[bytes], Any] = pickle.loads if call.is_pickled else values.unpack
-        for number, value in enumerate(plain):
+        for number, value in enumerate(results):
             if number in errors:
                 outcome = JobOutcome(call.reader.queue, call.receipt.wait(), JobStatus.DEAD, errors[number], None)
                 assert outcome.error is not None
                 raise exception_of(outcome, outcome.error, call.is_pickled, None)
             yield load(packed.pop(number)) if number in packed else value
-        if not is_whole:
+        if not is_complete:
             raise CancelledError
 
 
@@ -115,25 +119,28 @@ class Blocks:
 
         Unless the calls are ready, taking the next call may change the arguments of an earlier one.
         """
-        used = list[str]()
+        used_values = list[str]()
         items = list[Any]()
         try:
-            self._collect(map(tuple, islice(calls, self._size)), is_ready, items, used)
-            future = self._send(items, used, begun) if items else None
+            self._collect(map(tuple, islice(calls, self._size)), is_ready, items, used_values)
+            future = self._send(items, used_values, begun) if items else None
         except BaseException:
-            self._maker.release(used)
+            self._maker.release(used_values)
             raise
-        if future is not None and used:
-            future.add_done_callback(partial(self._release, used))
+        if future is not None and used_values:
+            future.add_done_callback(partial(self._release, used_values))
         return future
 
-    def _collect(self, calls: Iterable[tuple[Any, ...]], is_ready: bool, items: list[Any], used: list[str]) -> None:
+    def _collect(
+        self, calls: Iterable[tuple[Any, ...]], is_ready: bool, items: list[Any], used_values: list[str]
+    ) -> None:
         """Add the arguments of each call to `items`: a tuple of numbers as it is, and anything else serialized."""
         if is_ready and self._is_pickled:
             calls = [*calls]
             if NUMBERS.issuperset(map(type, chain.from_iterable(calls))):
                 items += calls
                 return
+
         for args in calls:
             if not self._is_pickled:
                 zone_count = values.lost_zones.count
@@ -141,55 +148,63 @@ class Blocks:
                 if values.lost_zones.count != zone_count:
                     self._warn_of_zones(zone_count)
             else:
-                items.append(args if NUMBERS.issuperset(map(type, args)) else self._pickled(args, used))
+                items.append(args if NUMBERS.issuperset(map(type, args)) else self._pickled(args, used_values))
 
     def _warn_of_zones(self, zone_count: int) -> None:
         function = self._function.func if isinstance(self._function, partial) else self._function
         values.lost_zones.warn_since(zone_count, f"an argument of {name_of(function)}")
 
-    def _pickled(self, args: tuple[Any, ...], used: list[str]) -> bytes | list[Any]:
+    def _pickled(self, args: tuple[Any, ...], used_values: list[str]) -> bytes | list[Any]:
         with suppress(_NotPlain, RecursionError):
             _PlainPickler(file := io.BytesIO(), pickle.HIGHEST_PROTOCOL).dump((args, {}))
             if file.tell() < LARGE_BYTES:
                 return file.getvalue()
-        body, like = self._maker.body_of(self._spec, self._function, self._prepared, args, {}, own := list[str]())
-        used += own
-        self._has_code |= (like.header or {}).get(TASK) == VERSIONED_CALL
+
+        body, template = self._maker.body_of(
+            self._spec, self._function, self._prepared, args, {}, new_values := list[str]()
+        )
+        used_values += new_values
+        self._has_code |= (template.header or {}).get(TASK) == VERSIONED_CALL
         packed: list[Any] = body["arguments"]
         return packed
 
-    def _send(self, items: list[Any], used: list[str], begun: Begun) -> JobFuture:
-        body, like = self._maker.body_of(self._spec, self._function, self._prepared, (items,), {}, own := list[str]())
-        used += own
-        if used or self._has_code:
-            header = self._maker.program.listing(like.header or {}, used)
-            like = like._replace(header=header | ({TASK: VERSIONED_CALL} if self._has_code else {}))
-        like = like._replace(header=self._maker.with_name(like.header, self._spec, self._function, self._prepared))
-        make = partial(BlockFuture, len(items), partial(self._singles, body, like, items))
+    def _send(self, items: list[Any], used_values: list[str], begun: Begun) -> JobFuture:
+        body, template = self._maker.body_of(
+            self._spec, self._function, self._prepared, (items,), {}, new_values := list[str]()
+        )
+        used_values += new_values
+        if used_values or self._has_code:
+            header = self._maker.program.listing(template.header or {}, used_values)
+            template = template._replace(header=header | ({TASK: VERSIONED_CALL} if self._has_code else {}))
+        template = template._replace(
+            header=self._maker.with_name(template.header, self._spec, self._function, self._prepared)
+        )
+
+        make_future = partial(BlockFuture, len(items), partial(self._singles, body, template, items))
         zone_count = values.lost_zones.count
         # After one crash, the calls become single jobs. More attempts would only repeat the calls before the crash.
-        job = like._replace(body=values.pack({**body, "block": True}), args={**like.args, "max_failures": 1})
+        job = template._replace(body=values.pack({**body, "block": True}), args={**template.args, "max_failures": 1})
         if values.lost_zones.count != zone_count and not self._is_pickled:  # A partial has arguments of its own.
             self._warn_of_zones(zone_count)
-        return self._reader.submit(job, self._maker.options.pickled_results, begun, None, make)
+        return self._reader.submit(job, self._maker.options.pickled_results, begun, None, make_future)
 
-    def _singles(self, body: dict[str, Any], like: PackedJob, items: list[Any], first: int) -> list[JobFuture]:
+    def _singles(self, body: dict[str, Any], template: PackedJob, items: list[Any], first: int) -> list[JobFuture]:
         """Submit the calls of a block from the number `first` on as single jobs. This needs no lock of the executor."""
         futures = []
         for item in items[first:]:
             if not self._is_pickled:
-                own: dict[str, Any] = {"args": [*body["args"][:-1], *values.unpack(item)]}
+                call_fields: dict[str, Any] = {"args": [*body["args"][:-1], *values.unpack(item)]}
             else:
                 data = pickle.dumps((item, {})) if type(item) is tuple else item
-                own = {"arguments": [data, [], []] if type(data) is bytes else data}
-            job = like._replace(body=values.pack(body | own))
+                call_fields = {"arguments": [data, [], []] if type(data) is bytes else data}
+            job = template._replace(body=values.pack(body | call_fields))
             futures.append(self._reader.submit(job, self._maker.options.pickled_results))
         return futures
 
-    def _release(self, used: list[str], block: Any) -> None:
+    def _release(self, used_values: list[str], block: Any) -> None:
         """Release the stored values of a block once its single jobs, if it has any, are done too."""
         for future in block.rest[-1:]:
             # Each job holds its values at the broker, and the last job is sent after all others.
-            future.add_done_callback(lambda _: self._maker.release(used))
+            future.add_done_callback(lambda _: self._maker.release(used_values))
         if not block.rest:
-            self._maker.release(used)
+            self._maker.release(used_values)

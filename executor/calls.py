@@ -154,78 +154,87 @@ class CallMaker:
         inputs: Inputs | None = None,
     ) -> Made:  # fmt: skip
         """Return the job for a call. Raises InvalidArgument if the call cannot be sent."""
-        used: list[str] = []
-        given = kwargs
+        used_values: list[str] = []
+        user_kwargs = kwargs
         if inputs is not None:
             spec = spec.with_inputs([inputs])
             if self.options.is_pickled and (classes := inputs.classes):
                 kwargs = {**kwargs, CLASSES: [*classes]}
-        body, like = self.body_of(spec, function, prepared, args, kwargs, used)
+
+        body, template = self.body_of(spec, function, prepared, args, kwargs, used_values)
         zone_count = values.lost_zones.count
         packed = values.pack(body)
-        header = like.header
+        header = template.header
         if values.lost_zones.count != zone_count and not self.options.is_pickled:
             values.lost_zones.warn_since(zone_count, f"an argument of {body['function']}")
+
         if self._describer is not None:
             is_small = len(body["arguments"][0] if "arguments" in body else packed) <= KEPT_BYTES and "call" not in body
-            is_kept = is_small and not used and len(packed) <= KEPT_BODY_BYTES
+            is_kept = is_small and not used_values and len(packed) <= KEPT_BODY_BYTES
             if is_kept and SCALARS.issuperset(map(type, (*args, *kwargs.values()) if kwargs else args)):
                 header = self.with_name(header, spec, function, prepared)
             else:
-                header = {**(header or {}), CALLED: describe(function, args, given, count_supplied(spec))}
-        return PackedJob(packed, header, like.args), partial(self.finished, used) if used else None
+                header = {**(header or {}), CALLED: describe(function, args, user_kwargs, count_supplied(spec))}
+        return PackedJob(packed, header, template.args), partial(self.finished, used_values) if used_values else None
 
     def with_name(self, header: Any, spec: JobSpec, function: Any, prepared: Prepared | None) -> Any:
         """Add the description of a function to the headers of calls whose bodies show their arguments."""
         if self._describer is None:
             return header
-        called = self._describer.shared(
+        description = self._describer.shared(
             function, prepared and prepared.used, self.options.is_pickled, count_supplied(spec)
         )
-        if (named := self._named)[0] is not header or named[1] != called:
-            named = self._named = header, called, {**header, CALLED: called}
-        return named[2]
+        if (cached := self._named)[0] is not header or cached[1] != description:
+            cached = self._named = header, description, {**header, CALLED: description}
+        return cached[2]
 
     def body_of(
         self, spec: JobSpec, function: Any, prepared: Prepared | None, args: Sequence[Any], kwargs: Mapping[str, Any],
-        used: list[str],
+        used_values: list[str],
     ) -> tuple[dict[str, Any], PackedJob]:  # fmt: skip
-        """Return the body for a call, and a job that lacks only this body. `used` gets the call's stored values."""
+        """Return a call's body, and a job that lacks only this body. `used_values` gets the call's stored values."""
         options = self.options
-        final = "max_failures" not in spec.options
+        is_final = "max_failures" not in spec.options
         with self._lock:
             try:
                 if options.wishes is not None:
                     self._look_around()
                 if options.wishes is not None and options.is_pickled and not self.program.is_refused:
-                    task, body, header = self._pickled(function, args, kwargs, prepared, final, used)
+                    task, body, header = self._pickled(function, args, kwargs, prepared, is_final, used_values)
                 else:
                     task, body = function_job(
-                        function, args, kwargs, options.is_pickled, final, options.pickled_results
+                        function, args, kwargs, options.is_pickled, is_final, options.pickled_results
                     )
                     if not options.is_pickled and spec.uses_mpi:
                         warn_of_fortran_order(body["function"], [args, kwargs])
                     has_bundle = options.wishes is not None and not options.is_pickled
                     header = self._header([body["function"].partition(":")[0]], False) if has_bundle else NO_HEADER
                     if header:
-                        inner = getattr(function, "func", function)
-                        self.state.update({id(inner): inner})
+                        wrapped = getattr(function, "func", function)
+                        self.state.update({id(wrapped): wrapped})
                 if spec.uses_mpi and spec.options.get("ranks") != 1:
                     self._check_ranks(spec, {**self.latest_roots, **(prepared.findings.roots if prepared else {})})
             except BaseException:
-                self.release(used)
+                self.release(used_values)
                 raise
+
             if self.state.digest and header:
                 header = self._add_state(header)
-            if used:
-                header = self._listing(header, used)
+            if used_values:
+                header = self._listing(header, used_values)
             if spec.headers.get(AS_TASK) and spec.uses_mpi:  # Only calls with equal targets share a batch.
                 header = {**header, TARGET: digest_of(values.pack([body["function"], self.state.digest]))}
-            if (same := self._packed) is None or same[0] is not spec or same[1] != task or same[2] is not header:
-                same = self._packed = spec, task, header, spec.with_headers(header)._replace(task=task).pack(b"")
+
+            if (
+                (cached := self._packed) is None
+                or cached[0] is not spec
+                or cached[1] != task
+                or cached[2] is not header
+            ):
+                cached = self._packed = spec, task, header, spec.with_headers(header)._replace(task=task).pack(b"")
                 if options.is_study:
-                    same[3].args[SAVED_VALUES] = DISCARD
-        return body, same[3]
+                    cached[3].args[SAVED_VALUES] = DISCARD
+        return body, cached[3]
 
     def check_reused(self, spec: JobSpec, function: Any) -> None:
         """Give the warnings about an MPI function whose calls are not sent, because their results are reused."""
@@ -236,9 +245,9 @@ class CallMaker:
                 self._check_ranks(spec, findings.roots)
 
     def _check_ranks(self, spec: JobSpec, roots: Mapping[object, Any]) -> None:
-        if (mark := (roots.keys(), len(script_texts()))) != self._checked:
+        if (signature := (roots.keys(), len(script_texts()))) != self._checked:
             check_mpi_call(roots.values(), self._wishes.sends_state and not spec.headers.get(AS_TASK))
-            self._checked = mark
+            self._checked = signature
         if self._copies_generator:
             warn_once(
                 "all ranks get copies of one random generator in this MPI call, and draw the same numbers from it: "
@@ -247,29 +256,31 @@ class CallMaker:
         if self.state.digest:
             self.state.expect_ranks()
 
-    def _listing(self, header: Mapping[str, str], used: list[str]) -> Mapping[str, str]:
-        if self._with_values[0] is not header or self._with_values[1] != used:
-            self._with_values = header, [*used], self.program.listing(header, used)
+    def _listing(self, header: Mapping[str, str], used_values: list[str]) -> Mapping[str, str]:
+        if self._with_values[0] is not header or self._with_values[1] != used_values:
+            self._with_values = header, [*used_values], self.program.listing(header, used_values)
         return self._with_values[2]
 
     def _add_state(self, header: Mapping[str, str]) -> Mapping[str, str]:
         if self._with_state[0] is not header or self._with_state[1] != self.state.digest:
-            place = os.path.join(self._wishes.secrets, self.state.digest)
+            state_path = os.path.join(self._wishes.secrets, self.state.digest)
             parts = self._state_values.get(self.state.digest, [])
-            self._with_state = header, self.state.digest, self.program.listing({**header, STATE: place}, parts)
+            self._with_state = header, self.state.digest, self.program.listing({**header, STATE: state_path}, parts)
         return self._with_state[2]
 
     def _keep(self, data: Any) -> str:
         digest = self._connection.run(self.program.keep(data, self.options.delay_s))
         if not self._wishes.secrets:  # A description has the hashes of its parts, which have the hashes of theirs.
-            named = [it for name, it in self._state_values.items() if type(data) is bytes and name.encode() in data]
-            self._state_values[digest] = [digest, *chain.from_iterable(named)]
+            nested_parts = [
+                parts for name, parts in self._state_values.items() if type(data) is bytes and name.encode() in data
+            ]
+            self._state_values[digest] = [digest, *chain.from_iterable(nested_parts)]
         return digest
 
-    def finished(self, used: Sequence[str], future: Any) -> None:
+    def finished(self, used_values: Sequence[str], future: Any) -> None:
         """Release the stored values of a call. With an older broker, a failed call keeps them for a retry."""
         if has_values(self._connection) or future.cancelled() or future.exception() is None:
-            self.release(used)
+            self.release(used_values)
 
     def prepare(self, function: Callable[..., Any]) -> Prepared | None:
         """Pickle a function once for all calls of a `map`. Return None if each call has to pickle the function itself.
@@ -279,15 +290,17 @@ class CallMaker:
         with self._lock:
             if self.options.wishes is None or not self.options.is_pickled:
                 return None
+
             self._look_around()
             findings = self._findings()
-            used = list[str]()
+            used_values = list[str]()
             pickled = self._dump(function, findings, None)
             self._header(findings.modules, findings.has_code)
             if self.program.is_refused or self._has_only_old_pools:
                 return None
+
             self.state.update(findings.roots | (self._start.roots if self._start else {}), is_forced=True)
-            return Prepared(pickled, self._values.pack(pickled, used, at_once=True), findings, used)
+            return Prepared(pickled, self._values.pack(pickled, used_values, at_once=True), findings, used_values)
 
     def sources(self, names: Collection[str]) -> Sources:
         """Return the modules of the bundle that pickled calls run with, after adding the modules in `names`."""
@@ -324,12 +337,12 @@ class CallMaker:
                 return False
             return options.is_local or (bool(self._offers) and all(offer.runs_blocks for offer in self._offers))
 
-    def release(self, used: Sequence[str]) -> None:
+    def release(self, used_values: Sequence[str]) -> None:
         """Record that a call has finished using the stored values with these hashes.
 
         Any thread may call this method.
         """
-        self._values.release(used)
+        self._values.release(used_values)
 
     def close(self, has_failures: bool) -> None:
         """Release the bundles and large values of this executor. If the broker is unreachable, it does so later."""
@@ -343,16 +356,18 @@ class CallMaker:
         """
         offers = self._connection.run(pool_offers(self._queue))
         tasks = {without_suffix(task) for offer in offers for queue, task in offer.runs if queue == self._queue}
-        others = sorted(task.removeprefix(f"{CALL}.") for task in tasks if task.startswith(f"{CALL}."))
-        return other_python(None, others) if others and VERSIONED_CALL not in tasks else None
+        other_versions = sorted(task.removeprefix(f"{CALL}.") for task in tasks if task.startswith(f"{CALL}."))
+        return other_python(None, other_versions) if other_versions and VERSIONED_CALL not in tasks else None
 
     def _look_around(self) -> None:
         now_s = time.monotonic()
         if not self.program.kept.is_claimed:
             self._claim_again()
+
         if now_s >= self._variables_s and not self.options.is_local:
             self._variables_s = now_s + ASK_S / 10
             warn_of_unsent_variables(self._wishes.env)
+
         if VERSIONED_CALL not in self._runs and now_s >= self._ask_s:
             with suppress(PenstockError):  # calls can be submitted even while the broker is down
                 self._offers = self._connection.run(within(Deadline(ASK_S), pool_offers(self._queue)))
@@ -362,12 +377,13 @@ class CallMaker:
             self._may_take_code = may_take_code(self._offers, self._queue)
             self._are_pools_here = {offer.info.host for offer in self._offers} == {socket.gethostname()}
             self._ask_s = time.monotonic() + ASK_S
+
         if self.options.initializer is not None and self._start is None:
             findings = self._findings()
             pickled = self._dump(self.options.initializer, findings, None)
-            packed = self._values.pack(pickled, used := list[str](), at_once=True, is_code=True)
+            packed = self._values.pack(pickled, used_values := list[str](), at_once=True, is_code=True)
             self.program.initializer = values.pack(packed)
-            self.program.initial_values = used
+            self.program.initial_values = used_values
             self._start = findings
 
     def _claim_again(self) -> None:
@@ -404,8 +420,12 @@ class CallMaker:
         constants = constants_of(function)
         if constants is None:
             return None
-        modules, before, prepared = self._latest
-        if modules != len(sys.modules) or len(before) != len(constants) or not all(map(is_, before, constants)):
+        module_count, cached_constants, prepared = self._latest
+        if (
+            module_count != len(sys.modules)
+            or len(cached_constants) != len(constants)
+            or not all(map(is_, cached_constants, constants))
+        ):
             findings = self._findings()
             pickled = self._dump(function, findings, None)
             prepared = None if pickled.is_large else Prepared(pickled, self._values.pack(pickled, []), findings, [])
@@ -413,57 +433,69 @@ class CallMaker:
         return prepared
 
     def _pickled(
-        self, function: Any, args: Sequence[Any], kwargs: Any, prepared: Prepared | None, final: bool, used: list[str]
+        self,
+        function: Any,
+        args: Sequence[Any],
+        kwargs: Any,
+        prepared: Prepared | None,
+        is_final: bool,
+        used_values: list[str],
     ) -> tuple[str, dict[str, Any], Mapping[str, str]]:
-        """Return the task, body and header of a pickled call, and add the hashes of its stored values to `used`."""
+        """Return the task, body and header of a pickled call. `used_values` gets the hashes of its stored values."""
         options = self.options
-        is_of_map = prepared is not None
+        is_map_call = prepared is not None
         arguments = _pickling().dump_atoms(args, kwargs)  # This also imports cloudpickle, which `_constant` needs.
         prepared = prepared or self._constant(function)
+
         if prepared is not None and arguments is not None and self._start is None:  # Nothing new can be found.
             findings = prepared.findings
             pickled = prepared.pickled
-            roots = {} if is_of_map else prepared.findings.roots
+            roots = {} if is_map_call else prepared.findings.roots
         else:
             findings = self._findings()
             pickled = self._dump(function, findings, None) if prepared is None else prepared.pickled
             if prepared is not None:
                 findings.evaluates_hints = prepared.findings.evaluates_hints
             arguments = arguments or self._dump(args, findings, kwargs)
-            for other in filter(None, (prepared and prepared.findings, self._start)):
-                findings.modules |= other.modules
-                findings.has_code |= other.has_code
-                findings.has_cache |= other.has_cache
-                findings.copies_generator |= other.copies_generator
-                findings.roots |= () if is_of_map else other.roots
+            for other_findings in filter(None, (prepared and prepared.findings, self._start)):
+                findings.modules |= other_findings.modules
+                findings.has_code |= other_findings.has_code
+                findings.has_cache |= other_findings.has_cache
+                findings.copies_generator |= other_findings.copies_generator
+                findings.roots |= () if is_map_call else other_findings.roots
             roots = findings.roots
+
         # The calls of a `map` run the code from its start, so a moment without looking at the modules does no harm.
-        if not is_of_map or self._of_map[0] is not findings or time.monotonic() > self._of_map[1]:
-            lasts_s = 0.0 if self._wishes.env or self._wishes.files else HEADER_S
-            self._of_map = findings, time.monotonic() + lasts_s, self._header(findings.modules, findings.has_code)
+        if not is_map_call or self._of_map[0] is not findings or time.monotonic() > self._of_map[1]:
+            reuse_s = 0.0 if self._wishes.env or self._wishes.files else HEADER_S
+            self._of_map = findings, time.monotonic() + reuse_s, self._header(findings.modules, findings.has_code)
         header = self._of_map[2]
-        classic = partial(function_job, function, args, kwargs, True, final, options.pickled_results)
+
+        make_old_format = partial(function_job, function, args, kwargs, True, is_final, options.pickled_results)
         if self.program.is_refused or self._has_only_old_pools:
-            return *classic(), header
+            return *make_old_format(), header
+
         self.latest_roots = findings.roots
         self._copies_generator = findings.copies_generator
-        if roots or not is_of_map:
+        if roots or not is_map_call:
             self.state.update(roots)
         if prepared is not None and prepared.used:
             self._values.hold(prepared.used)
-            used += prepared.used
+            used_values += prepared.used
+
         body: dict[str, Any] = {
-            "function": self._values.pack(pickled, used) if prepared is None else prepared.packed,
-            "arguments": self._values.pack(arguments, used),
+            "function": self._values.pack(pickled, used_values) if prepared is None else prepared.packed,
+            "arguments": self._values.pack(arguments, used_values),
             "namespace": self._namespace,
         }
         if self._wishes.sends_state and not options.is_local:
             body["state"] = True  # A pool of 0.4.0 would ignore the header, but it refuses this argument.
+
         task = VERSIONED_CALL if findings.has_code or self.state.has_code else CALL
         needs_new_pool = pickled.is_large or arguments.is_large or findings.has_cache
         if task in self._runs or self._wishes.is_isolated or needs_new_pool:
-            return task, body | {"final": final, "pickled_results": options.pickled_results}, header
-        return *classic(body), header
+            return task, body | {"final": is_final, "pickled_results": options.pickled_results}, header
+        return *make_old_format(body), header
 
     def _header(self, modules: Any, has_code: bool) -> Mapping[str, str]:
         program = self.program
@@ -471,6 +503,7 @@ class CallMaker:
         bundle = program.look(modules, has_code)
         if not (program.has_modules or options.is_pickled):
             return NO_HEADER
+
         if program.has_modules and self._has_only_old_pools and not self._has_warned:
             self._has_warned = True
             log.warning(
@@ -478,6 +511,7 @@ class CallMaker:
                 "instead of the modules of this program: upgrade them",
                 self._queue,
             )
+
         has_sources = options.is_pickled or self._may_take_code
         header = program.header(bundle, has_sources, options.delay_s)
         return self._connection.run(program.store(bundle, has_sources, options.delay_s)) if header is None else header

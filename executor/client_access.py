@@ -80,9 +80,9 @@ class TaskAccess:
         spec: JobSpec = self._task._as_function(self._spec)
         return spec
 
-    def local_call(self, called: Any) -> tuple[Any, Callable[..., Any]]:
+    def local_call(self, function: Any) -> tuple[Any, Callable[..., Any]]:
         """Return the function to send to a private pool, and a function that prepares each call's arguments."""
-        pair: tuple[Any, Callable[..., Any]] = self._task._local_call(called)
+        pair: tuple[Any, Callable[..., Any]] = self._task._local_call(function)
         return pair
 
 

@@ -53,9 +53,9 @@ class Nodes(NamedTuple):
         """Return the number of nodes that one call occupies, or 1 while the size of a node is unknown."""
         if self.room.ranks is None:
             return 1
-        taken = ranks_for(needs, self.room.ranks, self.room)
-        count = -(-max(1, needs.ranks) // max(1, self.room.ranks // taken))
-        return min(count, self.most) if taken == 1 and needs.ranks <= self.ranks else count
+        shares_per_rank = ranks_for(needs, self.room.ranks, self.room)
+        count = -(-max(1, needs.ranks) // max(1, self.room.ranks // shares_per_rank))
+        return min(count, self.most) if shares_per_rank == 1 and needs.ranks <= self.ranks else count
 
     def misfit(self, needs: Needs, limit_ms: int) -> InvalidArgument | None:
         """Return the error for a call that can never run on these nodes, or None."""
@@ -68,23 +68,29 @@ class Nodes(NamedTuple):
             (needs.gpus, gpus, "gpus", "node_gpus, with at most one of node_ranks for each"),
             (needs.memory_bytes, room.memory_bytes, "memory", "node_memory"),
         )
-        for need, has, name, setting in amounts:
-            if has is not None and need > has:
-                asked, given = (size_text(it) if name == "memory" else it for it in (need, has))
+        for need, available, name, setting in amounts:
+            if available is not None and need > available:
+                need_text, available_text = (
+                    size_text(amount) if name == "memory" else amount for amount in (need, available)
+                )
                 hint = "request more for the batch job" if is_in_job else f"raise {setting}"
                 hint += ", or set node_ranks to the number of GPUs" * (is_in_job and name == "gpus")
-                return InvalidArgument(f"a call needs {name}={asked}, and a node can give it {given}", hint)
+                return InvalidArgument(
+                    f"a call needs {name}={need_text}, and a node can give it {available_text}", hint
+                )
+
         if (nodes := self.needed_for(needs)) > self.most:
-            has_only = f"this batch job has {self.most}" if is_in_job else f"max_nodes is {self.most}"
+            limit_text = f"this batch job has {self.most}" if is_in_job else f"max_nodes is {self.most}"
             return InvalidArgument(
-                f"a call with ranks={needs.ranks} needs {nodes} nodes of {room.ranks} ranks, and {has_only}",
+                f"a call with ranks={needs.ranks} needs {nodes} nodes of {room.ranks} ranks, and {limit_text}",
                 "request more nodes or CPUs for the batch job" if is_in_job else "raise max_nodes or cpus",
             )
+
         if limit_ms and room.time_ms is not None and rounded_ms(limit_ms) > room.time_ms:
             limit = duration_text(limit_ms)
-            left = duration_text(room.time_ms)
+            remaining = duration_text(room.time_ms)
             message = (
-                f"a call has a time_limit of {limit}, and an allocation has {left} left after its start and `save`"
+                f"a call has a time_limit of {limit}, and an allocation has {remaining} left after its start and `save`"
             )
             return InvalidArgument(message, "raise the time of Executor.cluster")
         return None
@@ -95,47 +101,61 @@ def needs_in(header: Mapping[str, Any] | None) -> tuple[Needs, int]:
     return Needs(*(header or {}).get(NEEDS, ())), (header or {}).get(TIME_LIMIT, 0)
 
 
-def allocator_fields(given: Mapping[str, Any]) -> dict[str, Any]:
+def allocator_fields(settings: Mapping[str, Any]) -> dict[str, Any]:
     """Convert the settings of `Executor.cluster` to the fields of an allocator. Raises InvalidArgument."""
-    fields = {f"{name}_ms": duration_ms(given[name], name) for name in ("time", "idle", "save")}
-    for name, (field, least) in _COUNTS.items():
-        if (value := given[name]) is not None:
-            if isinstance(value, bool) or not hasattr(value, "__index__") or value < least:
-                raise InvalidArgument(f"{name} is {shown(value)}", f"give an integer of at least {least}")
+    fields = {f"{name}_ms": duration_ms(settings[name], name) for name in ("time", "idle", "save")}
+    for name, (field, minimum) in _COUNTS.items():
+        if (value := settings[name]) is not None:
+            if isinstance(value, bool) or not hasattr(value, "__index__") or value < minimum:
+                raise InvalidArgument(f"{name} is {shown(value)}", f"give an integer of at least {minimum}")
             fields[field] = index(value)
-    if given["node_memory"] is not None:
-        fields["memory_bytes"] = NEED_OPTIONS["memory"].pack(given["node_memory"], "node_memory")
-    if given["manager"] not in (None, "slurm", "pbs"):
-        raise InvalidArgument(f"manager is {shown(given['manager'])}", 'give "slurm" or "pbs", or leave it out')
-    setup = "\n".join(_strings(given["setup"], "setup", '"module load python"'))
-    options = _strings(given["options"], "options", '["--partition=main"]')
+
+    if settings["node_memory"] is not None:
+        fields["memory_bytes"] = NEED_OPTIONS["memory"].pack(settings["node_memory"], "node_memory")
+    if settings["manager"] not in (None, "slurm", "pbs"):
+        raise InvalidArgument(f"manager is {shown(settings['manager'])}", 'give "slurm" or "pbs", or leave it out')
+
+    setup = "\n".join(_strings(settings["setup"], "setup", '"module load python"'))
+    options = _strings(settings["options"], "options", '["--partition=main"]')
     try:
-        options = shlex.split(options[0]) if isinstance(given["options"], str) else options
+        options = shlex.split(options[0]) if isinstance(settings["options"], str) else options
     except ValueError as error:
-        raise InvalidArgument(f"options is {shown(given['options'])}", "a quotation mark is missing") from error
-    if not isinstance(given["address"], str):
-        raise InvalidArgument(f"address is {shown(given['address'])}", 'give "HOST" or "HOST:PORT"')
-    return {**fields, "manager": given["manager"], "setup": setup, "options": options, "address": given["address"]}
+        raise InvalidArgument(f"options is {shown(settings['options'])}", "a quotation mark is missing") from error
+
+    if not isinstance(settings["address"], str):
+        raise InvalidArgument(f"address is {shown(settings['address'])}", 'give "HOST" or "HOST:PORT"')
+    return {
+        **fields,
+        "manager": settings["manager"],
+        "setup": setup,
+        "options": options,
+        "address": settings["address"],
+    }
 
 
 def _strings(value: Any, name: str, example: str) -> list[str]:
     strings = [value] if isinstance(value, str) else value
-    if not isinstance(strings, Sequence) or not all(isinstance(each, str) for each in strings):
+    if not isinstance(strings, Sequence) or not all(isinstance(item, str) for item in strings):
         raise InvalidArgument(f"{name} is {shown(value)}", f"give a string or a list of strings, such as {example}")
     return [*strings]
 
 
 def note_of_own_job(nodes: Nodes, fields: Mapping[str, Any]) -> str:
     """Say what an executor uses of its own batch job, or return "" if the user can expect nothing else."""
-    given = {"cpus": fields.get("cpus"), "max_nodes": fields.get("max_nodes", 10) != 10, "options": fields["options"]}
-    given |= {
+    login_settings = {
+        "cpus": fields.get("cpus"),
+        "max_nodes": fields.get("max_nodes", 10) != 10,
+        "options": fields["options"],
+    }
+    login_settings |= {
         "nodes": fields.get("nodes", 1) > 1,
         "node_gpus": fields.get("gpus"),
         "node_memory": fields.get("memory_bytes"),
     }
-    ignored = ", ".join(filter(given.get, given))
+    ignored = ", ".join(filter(login_settings.get, login_settings))
     if not (ignored or nodes.ranks == 1 or "PBS_JOBID" in os.environ):
         return ""
+
     counts = (nodes.ranks, "worker"), (nodes.most, "node"), (nodes.room.cores, "CPU")
     workers, hosts, cpus = (f"{count} {noun}{'s' * (count != 1)}" for count, noun in counts)
     text = f"Executor.cluster runs {workers} in this batch job, which has {hosts} of {cpus}"

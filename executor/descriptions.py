@@ -35,24 +35,28 @@ class Describer:
     def __init__(self) -> None:
         self._latest: tuple[Any, object, bytes] = lambda: None, None, b""
 
-    def shared(self, function: Any, mark: object, is_pickled: bool, skip: int) -> bytes:
-        """Describe a function. `mark` is the same object for as long as the function cannot change, or is None."""
-        known, before, packed = self._latest
-        if known() is not function or before is not mark or (mark is None and type(function) is partial):
+    def shared(self, function: Any, cache_key: object, is_pickled: bool, skip: int) -> bytes:
+        """Describe a function. `cache_key` is the same object for as long as the function cannot change, or is None."""
+        function_ref, cached_mark, packed = self._latest
+        if (
+            function_ref() is not function
+            or cached_mark is not cache_key
+            or (cache_key is None and type(function) is partial)
+        ):
             is_spread = type(function) is partial and not is_pickled  # The body has the arguments of the partial.
             packed = describe(function.func if is_spread else function, None, {}, skip)
             with suppress(TypeError):  # Not every callable has weak references.
-                self._latest = weakref.ref(function), mark, packed
+                self._latest = weakref.ref(function), cache_key, packed
         return packed
 
 
 def describe(function: Any, args: Sequence[Any] | None, kwargs: Mapping[str, Any], skip: int) -> bytes:
     """Describe a call, or only its function if `args` is None. The pool supplies the first `skip` arguments."""
-    function, given, kwargs = _unwrap_partial(function, args or (), kwargs)
+    function, positional, kwargs = _unwrap_partial(function, args or (), kwargs)
     name, names = _signature(function.function if is_task(function) else function)
-    known = {key: describe_value(it) for key, it in by_name(names[skip:], 0, given, kwargs).items()}
-    rest = [names[skip:PARAMETERS_MAX], len(given)] if args is None else None
-    packed: bytes = packb([name, known, rest], unicode_errors="backslashreplace")
+    described = {key: describe_value(value) for key, value in by_name(names[skip:], 0, positional, kwargs).items()}
+    layout = [names[skip:PARAMETERS_MAX], len(positional)] if args is None else None
+    packed: bytes = packb([name, described, layout], unicode_errors="backslashreplace")
     return packed
 
 
@@ -78,6 +82,7 @@ def _signature(function: Any) -> tuple[str, Sequence[str]]:
     if kind is MethodType:
         name, names = _signature(function.__func__)
         return name, names[1:]
+
     if issubclass(kind, type):
         name = function.__name__
         function = getattr_static(function, "__init__", None)
@@ -90,6 +95,7 @@ def _signature(function: Any) -> tuple[str, Sequence[str]]:
     else:
         name = kind.__name__
         function = getattr_static(kind, "__call__", None)
+
     for _ in range(10):  # A decorator with only *args gets the names of the function that it wraps.
         inner = _wrapped_by(function)
         is_object = type(function) is not FunctionType
@@ -119,9 +125,15 @@ def _count_supplied(wrapper: Any, body: FunctionType, inner: Any) -> int | None:
     if body not in _SUPPLIED:
         from ..compute.tasks.wrapper_code import WrapperCode  # Only decorated functions need it.
 
-        own, args, kwargs = getargs(body.__code__)
-        known = {name: it for name in body.__code__.co_names if (it := getattr_static(wrapper, name, None)) is inner}
-        code = WrapperCode(body, args, kwargs, inner, known | dict.fromkeys(own[: body is not wrapper], wrapper))
+        parameters, args, kwargs = getargs(body.__code__)
+        references = {
+            name: attribute
+            for name in body.__code__.co_names
+            if (attribute := getattr_static(wrapper, name, None)) is inner
+        }
+        code = WrapperCode(
+            body, args, kwargs, inner, references | dict.fromkeys(parameters[: body is not wrapper], wrapper)
+        )
         _SUPPLIED[body] = code.leading if code.keeps_order else None
     return _SUPPLIED[body]
 
@@ -140,10 +152,11 @@ def describe_value(value: Any, depth: int = 2) -> Any:
         return [shortened(repr(value[:STRING_MAX]))]
     if kind in SCALARS:
         return value
-    inner = {key: describe_value(it, 0) for key, it in list_items(value).items()} if depth == 2 else {}
-    described = [shortened(_text(value, depth)), {key: it for key, it in inner.items() if type(it) in SCALARS}]
-    if depth == 2 and (further := dict(islice(_list_further_cells(value, "", 0), PARAMETERS_MAX))):
-        return [*described, further]
+
+    items = {key: describe_value(item, 0) for key, item in list_items(value).items()} if depth == 2 else {}
+    described = [shortened(_text(value, depth)), {key: item for key, item in items.items() if type(item) in SCALARS}]
+    if depth == 2 and (further_cells := dict(islice(_list_further_cells(value, "", 0), PARAMETERS_MAX))):
+        return [*described, further_cells]
     return described
 
 
@@ -164,7 +177,7 @@ def _list_further_cells(value: Any, path: str, level: int) -> Iterator[tuple[str
 def list_items(value: Any) -> dict[str, Any]:
     """Return the items of a small dictionary, or the fields of a dataclass. A field with repr=False may be secret."""
     if type(value) is dict:
-        return {key: it for key, it in value.items() if type(key) is str} if len(value) <= PARAMETERS_MAX else {}
+        return {key: item for key, item in value.items() if type(key) is str} if len(value) <= PARAMETERS_MAX else {}
     with suppress(AttributeError):
         fields = type.__getattribute__(type(value), "__dataclass_fields__")
         return {key: object.__getattribute__(value, key) for key, field in fields.items() if field.repr}
@@ -173,10 +186,11 @@ def list_items(value: Any) -> dict[str, Any]:
 
 def _text(value: Any, depth: int) -> str:
     def show(item: Any) -> str:
-        return found[0] if type(found := describe_value(item, depth - 1)) is list else repr(found)
+        return description[0] if type(description := describe_value(item, depth - 1)) is list else repr(description)
 
     kind = type(value)
     name = type(value).__name__
+
     if kind is ParentValue:
         return f"<{value.id}>"
     if issubclass(kind, Enum):
@@ -189,9 +203,9 @@ def _text(value: Any, depth: int) -> str:
     if kind in (list, tuple, set, dict, bytes) and (kind is bytes or not depth or len(value) > ITEMS_SHOWN):
         return f"<{name} of {len(value):,}>"
     if kind is dict:
-        return "{" + ", ".join(f"{show(key)}: {show(it)}" for key, it in value.items()) + "}"
+        return "{" + ", ".join(f"{show(key)}: {show(item)}" for key, item in value.items()) + "}"
     if kind in (list, tuple, set):
         return {"list": "[%s]", "tuple": "(%s)", "set": "{%s}"}[name] % ", ".join(map(show, value))
     if depth and (fields := list_items(value)):
-        return f"{name}({', '.join(f'{key}={show(it)}' for key, it in fields.items())})"
+        return f"{name}({', '.join(f'{key}={show(item)}' for key, item in fields.items())})"
     return f"<{name}>"

@@ -159,15 +159,16 @@ class Executor(futures.Executor):
 
         _refuse_process_options(endpoint, options := with_lists(options))
         _check_names(options, "Executor")
-        own: dict[str, Any] = {name: value for name, value in options.items() if name not in NOT_HERE}
+        job_options: dict[str, Any] = {name: value for name, value in options.items() if name not in NOT_HERE}
         if initializer is not None and not callable(initializer):
             raise TypeError("initializer must be a callable")
+
         patterns = _patterns(files)
         wishes = _wishes(bundle, initializer is not None, env, patterns, state, self._broker)
         age_ms = reuse_ms_of(reuse)
         check_version(version, age_ms is not None)
         is_isolated = wishes is not None and wishes.is_isolated
-        calls = CallOptions(
+        call_options = CallOptions(
             wishes,
             is_pickled=pickled or pickled_results or is_isolated,
             pickled_results=pickled_results,
@@ -177,15 +178,19 @@ class Executor(futures.Executor):
             is_local=self._broker is not None,
             is_study=self._broker is not None and self._broker.study is not None,
         )
+
         create = options.get("create", queue == FUNCTIONS_QUEUE)
-        given = {**own, "create": keeping([age_ms]) if create is True else create}
-        spec = spec_for(LOCAL if self._broker else EXECUTOR, queue, PICKLED if calls.is_pickled else FUNCTION, given)
+        spec_options = {**job_options, "create": keeping([age_ms]) if create is True else create}
+        spec = spec_for(
+            LOCAL if self._broker else EXECUTOR, queue, PICKLED if call_options.is_pickled else FUNCTION, spec_options
+        )
         spec.pack(b"")  # reject invalid options early
         spec = spec._replace(reuse=None if age_ms is None else Reuse(age_ms, False, version))
-        self._specs = Specs(spec, own, self._broker, reuse is False, is_isolated)
+        self._specs = Specs(spec, job_options, self._broker, reuse is False, is_isolated)
+
         self._seen_keywords: set[tuple[object, ...]] = set()
         try:
-            self._submitter = Submitter(endpoint, self._broker, self._specs, calls, patterns)
+            self._submitter = Submitter(endpoint, self._broker, self._specs, call_options, patterns)
         except InvalidArgument as error:
             if error.message.startswith("endpoint is") and (directory := _read_directory(endpoint)):
                 hint = f'for a directory, write Executor.local({directory!r}); for a broker, give "tcp://HOST:PORT"'
@@ -321,6 +326,7 @@ class Executor(futures.Executor):
             hint = f"leave it out, or write Executor({name}=...)"
             hint += '; a queue of PBS goes into options=["-q", "NAME"]' * bool(cluster and name == "queue")
             raise InvalidArgument(f"a {'cluster' if cluster else 'local'} executor has no {name}", hint)
+
         _check_names(options, "Executor.cluster" if cluster else "Executor.local")
         is_forced = directory is not None and options.get("reuse") is False
         if directory is not None and (is_forced or "reuse" not in options):
@@ -328,6 +334,7 @@ class Executor(futures.Executor):
         study = None if directory is None else study_in(directory, must_exist=False)
         if study is not None:
             take_over(study)
+
         executor = cls.__new__(cls)
         Executor._use_broker(
             executor,
@@ -400,19 +407,19 @@ class Executor(futures.Executor):
         options = with_lists(options)
         spec_for(LOCAL if self._broker else EXECUTOR, self._specs.plain.queue, FUNCTION, options).pack(b"")
         check_version(version, reuse_ms_of(reuse) is not None or self._specs.plain.reuse is not None)
-        of_reuse = {name: it for name, it in (("reuse", reuse), ("version", version)) if it is not None}
-        return Stage(self, {**options, **of_reuse})
+        reuse_options = {name: value for name, value in (("reuse", reuse), ("version", version)) if value is not None}
+        return Stage(self, {**options, **reuse_options})
 
     def __repr__(self) -> str:
         broker = self._broker
-        pending = sum(it.count_pending() for it in [*self._submitter.readers.values()])
-        where = f"for the queue {self._specs.plain.queue}"
+        pending = sum(reader.count_pending() for reader in [*self._submitter.readers.values()])
+        location = f"for the queue {self._specs.plain.queue}"
         if broker is not None:
-            where = (
+            location = (
                 f"with {broker.ranks} local workers" if broker.nodes is None else f"on up to {broker.nodes.most} nodes"
             )
-            where += f" in {broker.study.parent}" if broker.study else ""
-        return f"<{type(self).__name__} {where}, {'shut down, ' * self._submitter.is_closed}{pending} pending>"
+            location += f" in {broker.study.parent}" if broker.study else ""
+        return f"<{type(self).__name__} {location}, {'shut down, ' * self._submitter.is_closed}{pending} pending>"
 
     @explain_keywords
     def map(
@@ -477,6 +484,7 @@ class Executor(futures.Executor):
             raise TypeError("buffersize must be an integer, or None")
         if buffersize is not None and (buffersize < 1 or unordered):
             raise ValueError("buffersize must be 1 or more, and cannot be combined with unordered")
+
         deadline = Deadline(timeout)
         spec, fn = self._specs.resolve(fn)
         if spec.reuse is not None and not isinstance(reuse, bool):
@@ -486,21 +494,23 @@ class Executor(futures.Executor):
         spec = forced(spec, not reuse)
         is_ready = _is_ready(iterable) or type(iterable) is _ReadyZip
         begin = partial(self._submitter.begin_map, spec, fn, iterable, is_ready, chunksize, buffersize)
+
         if not progress:
             calls = begin(begun := Begun())
             return as_they_come(begun, deadline) if unordered else in_order(begun, calls, deadline)
+
         from .map_progress import CountedCalls
 
         name = getattr(getattr(fn, "func", fn), "__name__", "calls")
-        counted = CountedCalls(name, min(map(length_hint, columns), default=0))
+        counter = CountedCalls(name, min(map(length_hint, columns), default=0))
         try:
-            calls = begin(counted)
+            calls = begin(counter)
         except BaseException:
-            counted.close()
+            counter.close()
             raise
         if buffersize is None:
-            counted.complete()
-        return counted.closing(as_they_come(counted, deadline) if unordered else in_order(counted, calls, deadline))
+            counter.complete()
+        return counter.closing(as_they_come(counter, deadline) if unordered else in_order(counter, calls, deadline))
 
     def cancel_all(self) -> None:
         """Cancel all unfinished calls. Running calls are killed after the pool's `--cancel-grace`, by default 5 s."""
@@ -605,8 +615,8 @@ def _warn_of_options(function: Any, keywords: Collection[str], seen: set[tuple[o
         return
     seen.add((id(function), *keywords))
 
-    inner = function.func if isinstance(function, partial) else function
-    if hasattr(inner, "__signature__"):  # A wrapper may accept more than it declares.
+    wrapped = function.func if isinstance(function, partial) else function
+    if hasattr(wrapped, "__signature__"):  # A wrapper may accept more than it declares.
         return
     try:
         parameters = inspect.signature(function, follow_wrapped=False).parameters
@@ -637,8 +647,8 @@ def _patterns(files: Iterable[Any]) -> list[str]:
     from ..capture.code.surroundings import matching_files
 
     patterns = several(files, "files", 'paths or patterns, such as ["data/*.csv"]')
-    if wrong := [each for each in patterns if not isinstance(each, str | os.PathLike)]:
-        raise InvalidArgument(f"files has {shown(wrong[0])}", 'give paths or patterns, such as ["data/*.csv"]')
+    if invalid := [pattern for pattern in patterns if not isinstance(pattern, str | os.PathLike)]:
+        raise InvalidArgument(f"files has {shown(invalid[0])}", 'give paths or patterns, such as ["data/*.csv"]')
     patterns = [*map(os.fspath, patterns)]
     matching_files(patterns, os.getcwd())
     return patterns
@@ -655,6 +665,7 @@ def _wishes(
     names = [*named_variables(several(env, "env", 'names of variables, such as ["DATA_SET"]'))]
     if not isinstance(state, bool):
         raise InvalidArgument(f"state is {shown(state)}", "give True or False")
+
     is_isolated = bool(bundle or has_initializer or names or patterns or state)
     if bundle is False and is_isolated:
         raise InvalidArgument("initializer, env, files and state travel in the bundle", "leave out bundle=False")

@@ -17,13 +17,13 @@ from .futures.futures import Begun, JobFuture, StoredResult, as_call, call_of
 
 def in_order(begun: Begun, calls: Iterator[object], deadline: Deadline) -> Iterator[Any]:
     """Yield the results in the order of `begun`. Taking an item of `calls` adds the next job to `begun`."""
-    extra = 0  # the number of single jobs at the start of `begun` that a block has left
+    single_count = 0  # the number of single jobs at the start of `begun` that a block has left
 
     def take() -> Any:
-        nonlocal extra
+        nonlocal single_count
         result = begun[0].result(deadline.left_s)
         begun.popleft()
-        if not (extra := max(0, extra - 1)):
+        if not (single_count := max(0, single_count - 1)):
             next(calls, None)
         return result
 
@@ -33,10 +33,10 @@ def in_order(begun: Begun, calls: Iterator[object], deadline: Deadline) -> Itera
                 yield take()  # Storing the result in a variable would keep it in memory until the next result is read.
                 continue
             yield from begun[0].results(deadline.left_s)
-            begun.extendleft(reversed(rest := begun.popleft().rest))  # type: ignore[union-attr]
-            if not (extra := len(rest)):
+            begun.extendleft(reversed(singles := begun.popleft().rest))  # type: ignore[union-attr]
+            if not (single_count := len(singles)):
                 next(calls, None)
-            del rest
+            del singles
 
 
 def as_they_come(begun: Begun, deadline: Deadline) -> Iterator[Any]:
@@ -93,10 +93,12 @@ def _withdraw(begun: Collection[JobFuture | StoredResult], running: bool = False
 
     All calls must belong to one queue. Errors from the broker are ignored.
     """
-    for each in begun:  # Nobody will read these results, so an equal call need not be another sample.
-        as_call(each).mark_read()
-    singles = [it for each in begun if isinstance(each, BlockFuture) for it in each.rest]
-    if waiting := [call_of(it) for it in (*begun, *singles) if isinstance(it, JobFuture) and not it.done()]:
+    for call in begun:  # Nobody will read these results, so an equal call need not be another sample.
+        as_call(call).mark_read()
+    singles = [future for call in begun if isinstance(call, BlockFuture) for future in call.rest]
+    if waiting := [
+        call_of(future) for future in (*begun, *singles) if isinstance(future, JobFuture) and not future.done()
+    ]:
         with suppress(PenstockError):
             if running:
                 waiting[0].reader.let_calls_save(waiting)

@@ -37,9 +37,9 @@ class _Stored:
 class SharedValues:
     """The large values that one executor has stored. Any thread may call `release`, and one at a time the rest."""
 
-    def __init__(self, connection: Connection, kept: Kept, delay_s: float, may_wait: Callable[[], bool]) -> None:
+    def __init__(self, connection: Connection, store: Kept, delay_s: float, may_wait: Callable[[], bool]) -> None:
         self._connection = connection
-        self._kept = kept
+        self._kept = store
         self._delay_s = delay_s
         self._files = files_of(connection)
         self._may_wait = may_wait
@@ -50,15 +50,16 @@ class SharedValues:
         self._seen: dict[str, list[str]] = {}
         self._lock = threading.RLock()  # It is never held while this thread waits.
 
-    def pack(self, pickled: Pickled, used: list[str], at_once: bool = False, is_code: bool = False) -> list[Any]:
+    def pack(self, pickled: Pickled, used_values: list[str], at_once: bool = False, is_code: bool = False) -> list[Any]:
         """Return a pickle in the form that `unpickling.load` reads, with names in place of the stored values.
 
         A large value is stored when it is used for the second time, or immediately if `at_once` is true. Its name is
-        added to `used`, and the value is kept until that name is passed to `release`.
+        added to `used_values`, and the value is kept until that name is passed to `release`.
         """
         if not pickled.is_large:
             return [pickled.data, [], []]
-        quarter = self._connection.session.max_message // 4
+
+        quarter_message = self._connection.session.max_message // 4
         files = self._files
         # Values that are used for the first time are sent inside the job, up to this many bytes together.
         if at_once:
@@ -66,68 +67,73 @@ class SharedValues:
         elif files:
             inline_bytes = STUDY_BYTES * files.is_durable
         else:
-            inline_bytes = min(INLINE_BYTES, quarter)
+            inline_bytes = min(INLINE_BYTES, quarter_message)
 
-        def piece(data: Buffer) -> bytes | str:
+        def pack_buffer(data: Buffer) -> bytes | str:
             nonlocal inline_bytes
-            if len(data) < min(LARGE_BYTES, quarter):
+            if len(data) < min(LARGE_BYTES, quarter_message):
                 return bytes(data)
-            mark = sample_of(data) if files else digest_of(data)
-            names = self._seen.pop(mark, None)
-            self._seen[mark] = names or []
+
+            content_key = sample_of(data) if files else digest_of(data)
+            names = self._seen.pop(content_key, None)
+            self._seen[content_key] = names or []
             if len(self._seen) > SEEN_MAX:
                 del self._seen[next(iter(self._seen))]
-            if names is None and mark not in self._stored and len(data) <= inline_bytes:
+
+            if names is None and content_key not in self._stored and len(data) <= inline_bytes:
                 inline_bytes -= len(data)
                 return bytes(data)
             if files:
-                return self._use_file(files, mark, data, used, is_code)
-            self._use(mark, len(data), names is not None, used)
-            if is_code or not self._kept.has(mark, self._delay_s):
-                self._connection.run(self._kept.add(mark, data, self._delay_s, is_code))
-            return mark
+                return self._use_file(files, content_key, data, used_values, is_code)
 
-        def packed(part: Pickled) -> list[Any]:
-            return [piece(part.data), [*map(piece, part.buffers)], [*map(packed, part.parts)]]
+            self._use(content_key, len(data), names is not None, used_values)
+            if is_code or not self._kept.has(content_key, self._delay_s):
+                self._connection.run(self._kept.add(content_key, data, self._delay_s, is_code))
+            return content_key
 
-        return packed(pickled)
+        def pack_part(part: Pickled) -> list[Any]:
+            return [pack_buffer(part.data), [*map(pack_buffer, part.buffers)], [*map(pack_part, part.parts)]]
 
-    def _use_file(self, files: Files, sample: str, data: Buffer, used: list[str], is_code: bool) -> str:
+        return pack_part(pickled)
+
+    def _use_file(self, files: Files, sample: str, data: Buffer, used_values: list[str], is_code: bool) -> str:
         """Return the name of a file with exactly these bytes, which is written unless there is one."""
         names = self._seen[sample]
         for name in names[::-1]:
             # Count this call first, so that the file cannot be deleted after the comparison.
-            if self._use(name, None, True, used):
+            if self._use(name, None, True, used_values):
                 if self._kept.has(name, 0) and files.has_contents(name, data):
                     return name
-                self.release([used.pop()])
+                self.release([used_values.pop()])
+
         self._wait_for_room(files, len(data))
         # An earlier run of a study may have stored the same bytes under this name.
         name = checksum_of([data]) + sample if files.is_durable else files.new_name([data])
         is_repeated = bool(names) and (name in names or not files.is_durable)
+
         while True:
-            self._use(name, len(data), is_repeated, used)
+            self._use(name, len(data), is_repeated, used_values)
             if self._connection.run(self._kept.add(name, data, 0, is_code)):
-                names[:] = [*(it for it in names if it != name), name][-CANDIDATES_MAX:]
+                names[:] = [*(other_name for other_name in names if other_name != name), name][-CANDIDATES_MAX:]
                 return name
-            self.release([used.pop()])
+            self.release([used_values.pop()])
             name = files.new_name([data])
 
     def _wait_for_room(self, files: Files, size: int) -> None:
         """Wait for earlier calls to finish while their arguments take more space than is left on the disk."""
         warn_s = time.monotonic() + WARN_S
-        while (missing := size + self._used_bytes - files.room_bytes()) > 0:
+        while (missing_bytes := size + self._used_bytes - files.room_bytes()) > 0:
             self._drop_idle(0)
             if not self._may_wait():
                 return
             if time.monotonic() > warn_s:
-                log.warning("waiting for running calls, because %s lacks %d MiB", files.directory, missing >> 20)
+                log.warning("waiting for running calls, because %s lacks %d MiB", files.directory, missing_bytes >> 20)
                 warn_s = float("inf")
             self._connection.check()
             time.sleep(ROOM_S)
 
-    def _use(self, name: str, size: int | None, is_repeated: bool, used: list[str]) -> bool:
-        """Count one more user of a value, and add it to `used`. Without `size`, return False if it is not stored."""
+    def _use(self, name: str, size: int | None, is_repeated: bool, used_values: list[str]) -> bool:
+        """Count one more user of a value, and add it to `used_values`. Without `size`, return False if not stored."""
         with self._lock:
             if name not in self._stored:
                 if size is None:
@@ -135,7 +141,7 @@ class SharedValues:
                 self._stored[name] = _Stored(size, is_repeated)
             self._stored[name].is_repeated |= is_repeated
             self.hold([name])
-        used.append(name)
+        used_values.append(name)
         return True
 
     def hold(self, names: Iterable[str]) -> None:
@@ -161,9 +167,9 @@ class SharedValues:
                         self._drop(name)
             self._drop_idle(IDLE_BYTES)
 
-    def _drop_idle(self, most: int) -> None:
+    def _drop_idle(self, max_bytes: int) -> None:
         with self._lock:
-            excess = sum(self._idle.values()) - most
+            excess = sum(self._idle.values()) - max_bytes
             while excess > 0:
                 excess -= self._idle.pop(name := next(iter(self._idle)))
                 self._drop(name)

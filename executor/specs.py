@@ -23,24 +23,27 @@ class StageSpec:
         self._options = options
         self._latest: tuple[JobSpec, JobSpec] | None = None  # a spec of the executor, and that spec with the options
 
-    def applied_to(self, own: JobSpec, broker: LocalBroker | None) -> JobSpec:
-        if (latest := self._latest) is not None and latest[0] is own:
+    def applied_to(self, base_spec: JobSpec, broker: LocalBroker | None) -> JobSpec:
+        if (latest := self._latest) is not None and latest[0] is base_spec:
             return latest[1]
-        options = {**own.options, **self._options}
-        if options.get("ranks") and own.source is not None:
-            TaskAccess(own).check_ranks(options["ranks"])
-        asked = options.pop("reuse", None)
+
+        options = {**base_spec.options, **self._options}
+        if options.get("ranks") and base_spec.source is not None:
+            TaskAccess(base_spec).check_ranks(options["ranks"])
+
+        reuse_option = options.pop("reuse", None)
         version = options.pop("version", None)
-        reuse = own.reuse
-        if (age_ms := reuse_ms_of(asked)) is not None:
+        reuse = base_spec.reuse
+        if (age_ms := reuse_ms_of(reuse_option)) is not None:
             reuse = Reuse(age_ms, False, reuse and reuse.version)
         reuse = reuse and reuse._replace(version=version or reuse.version)
-        spec = forced(own._replace(options=options, reuse=reuse), asked is False)
-        if version and own.source is not None and broker is None:
-            warn_once(f"the version of a stage does not apply to the task {own}")
+        spec = forced(base_spec._replace(options=options, reuse=reuse), reuse_option is False)
+
+        if version and base_spec.source is not None and broker is None:
+            warn_once(f"the version of a stage does not apply to the task {base_spec}")
         if broker is not None:
             spec = broker.with_all_ranks(broker.fitted(spec))
-        self._latest = own, spec
+        self._latest = base_spec, spec
         return spec
 
 
@@ -68,36 +71,42 @@ class Specs:
         self._is_isolated = is_isolated
         self._latest: tuple[object, JobSpec] = None, plain  # the latest task of a local executor, and its spec
 
-    def resolve(self, given: Any) -> tuple[JobSpec, Any]:
+    def resolve(self, function: Any) -> tuple[JobSpec, Any]:
         """Return the spec and the function for some calls. A stage wraps its function."""
-        if type(given) is WithOptions:
-            return with_context(given.stage.applied_to(self._spec_of(given.function), self._broker)), given.function
-        spec = self._spec_of(given)
+        if type(function) is WithOptions:
+            return with_context(
+                function.stage.applied_to(self._spec_of(function.function), self._broker)
+            ), function.function
+        spec = self._spec_of(function)
         if spec is not self.plain and self._broker is not None:
             spec = self._broker.with_all_ranks(spec)
-        return with_context(spec), given
+        return with_context(spec), function
 
     def _spec_of(self, function: Any) -> JobSpec:
         """Describe the jobs for the calls of a function or a task."""
         if type(function) is FunctionType:
             return self.plain
-        own = self.plain
+
+        default_spec = self.plain
         task = function.func if type(function) is partial and self._broker else function
         if not is_task(task):
             warn_of_partial(task)
-            return own
+            return default_spec
         if (latest := self._latest)[0] is function:
             return latest[1]
-        age_ms, is_forced, version = own.reuse or (None, self._is_forced, None)
+
+        age_ms, is_forced, version = default_spec.reuse or (None, self._is_forced, None)
         spec = spec_for(LOCAL if self._broker else EXECUTOR, task, None, self._options, age_ms)
         if spec.reuse and age_ms:
             spec = spec._replace(reuse=spec.reuse._replace(age_ms=min(age_ms, spec.reuse.age_ms)))
         spec = forced(spec, is_forced)
+
         if self._broker is None:
             if version or self._is_isolated:
                 warn_once(f"the executor's version, bundle, initializer, env and files do not apply to the task {spec}")
             return spec
-        spec, reuse = TaskAccess(spec).local_spec()._replace(queue=own.queue, unpack=None), spec.reuse
+
+        spec, reuse = TaskAccess(spec).local_spec()._replace(queue=default_spec.queue, unpack=None), spec.reuse
         reuse = reuse and reuse._replace(version=" ".join(filter(None, (version, reuse.version))) or None)
         self._latest = function, (spec := self._broker.fitted(spec._replace(reuse=reuse)))
         return spec

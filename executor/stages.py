@@ -20,23 +20,28 @@ def linked(connection: BaseConnection, args: Any, kwargs: Any, is_pickled: bool)
     A future whose result this broker does not have is replaced by that result. Raises InvalidArgument.
     """
 
-    known: dict[JobFuture, Any] = {}  # A future that the arguments have twice stands for one object.
+    replacements: dict[JobFuture, Any] = {}  # A future that the arguments have twice stands for one object.
 
-    def passed(future: JobFuture) -> Any:
-        return known[future] if future in known else known.setdefault(future, of_future(future))
+    def replace_once(future: JobFuture) -> Any:
+        return (
+            replacements[future] if future in replacements else replacements.setdefault(future, replace_future(future))
+        )
 
-    def of_future(handle: JobFuture) -> Any:
+    def replace_future(handle: JobFuture) -> Any:
         call = call_of(handle)
-        is_foreign = not is_same_broker(connection, own := call.reader.connection) or (
-            own is not connection and own.dead is not None and own.session.files is not None
+        is_foreign = not is_same_broker(connection, call_connection := call.reader.connection) or (
+            call_connection is not connection
+            and call_connection.dead is not None
+            and call_connection.session.files is not None
         )
         if is_foreign and not handle.done():
             check_broker(connection, [call.source()])
         return call.unchanged_result(handle) if is_foreign else call.as_argument(handle)
 
-    value = replaced((args, kwargs), JobFuture, passed)
+    value = replaced((args, kwargs), JobFuture, replace_once)
     if not contains(value, Handle):
         return *value, None
+
     (args, kwargs), inputs = with_references(value, is_pickled)
     check_broker(connection, inputs.sources)
     return args, kwargs, inputs
@@ -75,4 +80,4 @@ class Stage(futures.Executor):
         """Do nothing, because the workers belong to the executor."""
 
     def __repr__(self) -> str:
-        return f"{self._executor!r}.options({', '.join(f'{name}={it!r}' for name, it in self._options.items())})"
+        return f"{self._executor!r}.options({', '.join(f'{name}={value!r}' for name, value in self._options.items())})"

@@ -35,9 +35,9 @@ def study_in(directory: str | os.PathLike[str], must_exist: bool, mode: int = 0o
     try:
         study.parent.mkdir(mode, parents=True, exist_ok=True)
         study.mkdir(mode=0o700, exist_ok=True)
-        ignored = study / ".gitignore"
-        if not ignored.exists() or not ignored.stat().st_size:  # Rewriting the file could fail on a full disk.
-            ignored.write_text("*\n")
+        gitignore = study / ".gitignore"
+        if not gitignore.exists() or not gitignore.stat().st_size:  # Rewriting the file could fail on a full disk.
+            gitignore.write_text("*\n")
         (study / LOCK).touch()
     except OSError as error:
         hint = 'give a directory that you can write to, as in Executor.local("study")'

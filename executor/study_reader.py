@@ -39,11 +39,13 @@ def shown_study(study: Path) -> Iterator[Shown]:
         if endpoint := (user_of(study) and _on_this_host(study)) or _relayed(study, directory, stack):
             yield Shown(endpoint, None)
             return
+
         if (user := user_of(study)) is not None and user[1] != socket.gethostname():
             raise AlreadyExists(
                 f"the study in {study.parent} is in use by process {user[0]} on {user[1]}",
                 f"run this command on {user[1]}; a study of Executor.cluster can be seen from any node",
             )
+
         if shutil.disk_usage(directory).free < 2 * sum(path.stat().st_size for path in (study / DATA).glob("data.*")):
             warn(f"{directory.parent} has no room for a copy, so no script can open the study in the meantime")
             yield stack.enter_context(shown(study / DATA))
@@ -56,7 +58,9 @@ def _on_this_host(study: Path) -> str:
     """Return the endpoint for readers if the study's broker is running on this host, and otherwise ""."""
     with suppress(OSError):
         endpoints = (study / DATA / "endpoint").read_text().splitlines()
-        return next((each for each in endpoints if each.endswith("/readers") and mechanism_of(each)), "")
+        return next(
+            (endpoint for endpoint in endpoints if endpoint.endswith("/readers") and mechanism_of(endpoint)), ""
+        )
     return ""
 
 
@@ -69,37 +73,42 @@ def _relayed(study: Path, directory: Path, stack: ExitStack) -> str:
                 continue
             with connect(f"{KEY_FILE}{path}", retry_for=REACH_S, name="penstock look") as client:
                 target = str(connection_of(client).session.endpoint)
+
             context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
-            (near := context.socket(zmq.ROUTER)).set(zmq.SNDHWM, 0)
-            near.bind(endpoint := f"ipc://{directory}/relay")
-            threading.Thread(target=_relay, args=(near, target, token), daemon=True).start()
+            (local_socket := context.socket(zmq.ROUTER)).set(zmq.SNDHWM, 0)
+            local_socket.bind(endpoint := f"ipc://{directory}/relay")
+            threading.Thread(target=_relay, args=(local_socket, target, token), daemon=True).start()
             stack.callback(context.term)
             return endpoint
     return ""
 
 
-def _relay(near: zmq.Socket[bytes], target: str, token: Token) -> None:
+def _relay(local_socket: zmq.Socket[bytes], target: str, token: Token) -> None:
     """Give each local client an encrypted connection of its own, until the context is terminated."""
     keys = pair_of(token.secret)
     poller = zmq.Poller()
-    far: dict[bytes, zmq.Socket[bytes]] = {}
-    poller.register(near, zmq.POLLIN)
+    remote_sockets: dict[bytes, zmq.Socket[bytes]] = {}
+    poller.register(local_socket, zmq.POLLIN)
+
     try:
         while True:
             ready = dict(poller.poll())
-            for route, each in far.items():
-                if each in ready:
-                    near.send_multipart([route, *each.recv_multipart()])
-            if near in ready:
-                route, *frames = near.recv_multipart()
-                if route not in far:
-                    far[route] = each = near.context.socket(zmq.DEALER)
-                    each.curve_publickey, each.curve_secretkey = keys.public.encode(), keys.secret.encode()
-                    each.curve_serverkey = token.address.nodes[target].encode()
-                    each.connect(target)
-                    poller.register(each, zmq.POLLIN)
+            for route, peer_socket in remote_sockets.items():
+                if peer_socket in ready:
+                    local_socket.send_multipart([route, *peer_socket.recv_multipart()])
+            if local_socket in ready:
+                route, *frames = local_socket.recv_multipart()
+                if route not in remote_sockets:
+                    remote_sockets[route] = peer_socket = local_socket.context.socket(zmq.DEALER)
+                    peer_socket.curve_publickey, peer_socket.curve_secretkey = (
+                        keys.public.encode(),
+                        keys.secret.encode(),
+                    )
+                    peer_socket.curve_serverkey = token.address.nodes[target].encode()
+                    peer_socket.connect(target)
+                    poller.register(peer_socket, zmq.POLLIN)
                 with suppress(zmq.Again):  # The program has ended, so the client's request times out.
-                    far[route].send_multipart(frames, zmq.NOBLOCK)
+                    remote_sockets[route].send_multipart(frames, zmq.NOBLOCK)
     except zmq.ContextTerminated:
-        for each in (near, *far.values()):
-            each.close(0)
+        for peer_socket in (local_socket, *remote_sockets.values()):
+            peer_socket.close(0)

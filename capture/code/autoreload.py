@@ -26,9 +26,9 @@ def times_of(names: Iterable[str]) -> dict[str, float]:
     return {name: times[name] for name in names if name in times and times[name] not in failed}
 
 
-def after_each_cell(call: Callable[[], None]) -> None:
-    """In IPython, run `call` after each cell, once autoreload has recorded the modules that the cell has imported."""
+def after_each_cell(callback: Callable[[], None]) -> None:
+    """In IPython, run `callback` after each cell, once autoreload has recorded the modules that it imported."""
     if (shell := _shell()) is not None:
-        if call in shell.events.callbacks["post_execute"]:
-            shell.events.unregister("post_execute", call)
-        shell.events.register("post_execute", call)
+        if callback in shell.events.callbacks["post_execute"]:
+            shell.events.unregister("post_execute", callback)
+        shell.events.register("post_execute", callback)

@@ -36,28 +36,31 @@ def constants_of(function: object) -> list[object] | None:
     if not isinstance(function, FunctionType | BuiltinFunctionType):
         return None
     main = vars(sys.modules["__main__"])
-    found: list[object] = [main.get(function.__qualname__)]
-    return found if _add(function, main, found, set()) else None
+    constants: list[object] = [main.get(function.__qualname__)]
+    return constants if _add(function, main, constants, set()) else None
 
 
-def _add(value: Any, main: dict[str, Any], found: list[object], functions: set[object]) -> bool:
-    found.append(value)
+def _add(value: Any, main: dict[str, Any], constants: list[object], visited: set[object]) -> bool:
+    constants.append(value)
     cls = type(value)
     if cls in ATOMS or value is _MISSING:
         return True
     if cls is tuple:
-        return all(_add(item, main, found, functions) for item in value)
+        return all(_add(item, main, constants, visited) for item in value)
+
     if cls is not FunctionType or value.__globals__ is not main:
         return _is_imported(value)
-    if value in functions:
+    if value in visited:
         return True
-    functions.add(value)
+
+    visited.add(value)
     names = _names_in(value.__code__)
     if names is None or value.__closure__ or value.__kwdefaults__ or vars(value):
         return False
-    found += value.__code__, value.__name__, value.__doc__, main.get(value.__qualname__)
-    used = (value.__defaults__, *[main.get(name, _MISSING) for name in names])
-    return all(_add(each, main, found, functions) for each in used)
+
+    constants += value.__code__, value.__name__, value.__doc__, main.get(value.__qualname__)
+    dependencies = (value.__defaults__, *[main.get(name, _MISSING) for name in names])
+    return all(_add(item, main, constants, visited) for item in dependencies)
 
 
 def _is_imported(value: Any) -> bool:
@@ -74,7 +77,7 @@ def _is_imported(value: Any) -> bool:
 @lru_cache(maxsize=1_000)
 def _names_in(code: CodeType) -> tuple[str, ...] | None:
     """Return the names that this code may use as globals, or None if it may look up names dynamically (`eval`)."""
-    names = {name for each in codes_in(code) for name in each.co_names}
+    names = {name for inner in codes_in(code) for name in inner.co_names}
     return None if names & LOOK_UPS or {"modules", "__name__"} <= names else tuple(names)
 
 
@@ -82,9 +85,9 @@ def _names_in(code: CodeType) -> tuple[str, ...] | None:
 def names_in_strings(code: CodeType) -> frozenset[str]:
     """Return the words in a function's string constants, if the function may look up variables by name."""
     codes = [*codes_in(code)]
-    if not any(LOOK_UPS.intersection(each.co_names) for each in codes):
+    if not any(LOOK_UPS.intersection(inner.co_names) for inner in codes):
         return frozenset()
-    strings = (constant for each in codes for constant in each.co_consts if isinstance(constant, str))
+    strings = (constant for inner in codes for constant in inner.co_consts if isinstance(constant, str))
     return frozenset(word for string in strings for word in re.findall(r"\w+", string))
 
 

@@ -33,24 +33,27 @@ class FrozenModules:
             if name not in self._parents or self.usual_spec(name, path) is not None:
                 return None
             return ModuleSpec(name, None, is_package=True)  # a namespace package whose directory is missing here
+
         if self._gives_way and (target is not None or (path is None and self._is_elsewhere(name, source))):
             return None
         self._imported(name)
-        inside = [os.path.dirname(source.path)] if source.is_package else None
+        search_locations = [os.path.dirname(source.path)] if source.is_package else None
         return spec_from_file_location(
-            name, source.path, loader=_Loader(name, source), submodule_search_locations=inside
+            name, source.path, loader=_Loader(name, source), submodule_search_locations=search_locations
         )
 
     def usual_spec(self, name: str, path: Sequence[str] | None = None) -> ModuleSpec | None:
         """Return the spec that Python would find for a module if no `FrozenModules` finder were installed."""
-        finders = (each for each in sys.meta_path if not isinstance(each, FrozenModules) and hasattr(each, "find_spec"))
+        finders = (
+            finder for finder in sys.meta_path if not isinstance(finder, FrozenModules) and hasattr(finder, "find_spec")
+        )
         return next(filter(None, (finder.find_spec(name, path) for finder in finders)), None)
 
     def _is_elsewhere(self, name: str, source: Source) -> bool:
-        usual = self.usual_spec(name)
-        if usual is None or usual.origin is None:
+        spec = self.usual_spec(name)
+        if spec is None or spec.origin is None:
             return False
-        return not usual.has_location or root_of(name, usual.origin) != root_of(name, source.path)
+        return not spec.has_location or root_of(name, spec.origin) != root_of(name, source.path)
 
 
 def root_of(name: str, path: str) -> str:

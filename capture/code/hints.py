@@ -24,8 +24,8 @@ def read_annotations(owner: Any) -> Mapping[str, Any]:
         from annotationlib import Format, get_annotations
 
         return get_annotations(owner, format=Format.FORWARDREF)
-    found = vars(owner).get("__annotations__") if isinstance(owner, type) else owner.__annotations__
-    return found if isinstance(found, dict) else {}
+    annotations = vars(owner).get("__annotations__") if isinstance(owner, type) else owner.__annotations__
+    return annotations if isinstance(annotations, dict) else {}
 
 
 def find_hinted_globals(owner: type | FunctionType) -> set[str]:
@@ -33,19 +33,20 @@ def find_hinted_globals(owner: type | FunctionType) -> set[str]:
     if owner.__module__ != "__main__":
         return set()
     main = vars(sys.modules["__main__"])
-    found = set[str]()
-    waiting = [*read_annotations(owner).values()]
-    while waiting:
-        hint = waiting.pop()
+
+    names = set[str]()
+    pending = [*read_annotations(owner).values()]
+    while pending:
+        hint = pending.pop()
         if type(hint) is str:
-            found |= (new := {name for name in _parse_names(hint) if name in main} - found)
-            waiting += [main[name] for name in new]  # An alias may contain strings too.
+            names |= (new_names := {name for name in _parse_names(hint) if name in main} - names)
+            pending += [main[name] for name in new_names]  # An alias may contain strings too.
         elif type(hint) is typing.ForwardRef:
-            waiting.append(hint.__forward_arg__)
+            pending.append(hint.__forward_arg__)
         elif (origin := typing.get_origin(hint)) is not typing.Literal:
-            for each in typing.get_args(hint)[: 1 if origin is typing.Annotated else None]:
-                waiting += each if type(each) is list else [each]  # `Callable` has a list of parameters.
-    return found
+            for argument in typing.get_args(hint)[: 1 if origin is typing.Annotated else None]:
+                pending += argument if type(argument) is list else [argument]  # `Callable` has a list of parameters.
+    return names
 
 
 @lru_cache(maxsize=10_000)

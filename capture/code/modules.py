@@ -83,13 +83,13 @@ def version_of(texts: Mapping[str, bytes]) -> str:
 
 def loaded_modules(also: str = "") -> dict[str, ModuleType]:
     """Return the imported modules that the user wrote. Installed packages are left out, except the package `also`."""
-    found = {}
+    user_modules = {}
     for name, module in sys.modules.copy().items():
         attributes = attributes_of(module)
         path = attributes.get("__file__")
         if isinstance(path, str) and attributes.get("__name__") == name and is_own(name, path, also):
-            found[name] = module
-    return found
+            user_modules[name] = module
+    return user_modules
 
 
 def attributes_of(module: object) -> dict[str, object]:
@@ -115,27 +115,27 @@ def sources_of(modules: Mapping[str, ModuleType]) -> Sources:
     A file is read once, and again only after its module was reloaded. A change to the code of a module's functions also
     counts as a reload, and so does any other patch by IPython's autoreload.
     """
-    found = {}
+    sources = {}
     times = autoreload.times_of(modules)
     for name, module in modules.items():
-        known = _read.get(name)
+        cached = _read.get(name)
         codes = [function.__code__ for function in _functions_of(module)]
-        is_patched = known is not None and name in times and known.autoreloaded not in (None, times[name])
-        if known is None or known.spec is not module.__spec__ or known.codes != codes or is_patched:
+        is_patched = cached is not None and name in times and cached.autoreloaded not in (None, times[name])
+        if cached is None or cached.spec is not module.__spec__ or cached.codes != codes or is_patched:
             source = read_source(name, str(module.__file__))
             if source is None:
                 continue
-            if known is None and name not in frozen and _was_edited(module, source):
+            if cached is None and name not in frozen and _was_edited(module, source):
                 log.warning(
                     "%s was edited after this program imported it, and pools run the edited file: "
                     "restart the program, or reload the module",
                     source.path,
                 )
-            known = _read[name] = _Read(module.__spec__, codes, source, times.get(name))
+            cached = _read[name] = _Read(module.__spec__, codes, source, times.get(name))
             if name not in times:
                 autoreload.after_each_cell(_note_first_times)
-        found[name] = known.source
-    return found
+        sources[name] = cached.source
+    return sources
 
 
 def _note_first_times() -> None:
@@ -165,37 +165,40 @@ def stamp_of(path: str) -> tuple[str, int, int]:
     return path, status.st_mtime_ns, status.st_size
 
 
-def reachable(sources: Sources, names: Iterable[str] = (), known: Sources | None = None, also: str = "") -> Sources:
+def reachable(
+    sources: Sources, names: Iterable[str] = (), cached_sources: Sources | None = None, also: str = ""
+) -> Sources:
     """Return `sources` together with all of the user's modules that they may import, directly or indirectly.
 
-    Packages are included whole, and `names` lists further modules to include. The modules in `known` are not read
-    again. The package named `also` is included even if it is installed.
+    Packages are included whole, and `names` lists further modules to include. The modules in `cached_sources` are
+    not read again. The package named `also` is included even if it is installed.
     """
-    found = dict(sources)
+    reached = dict(sources)
     seen = {*sys.stdlib_module_names} - {name.partition(".")[0] for name in sources}
-    waiting = [*names, *sources, *(name for source in sources.values() for name in imports_in(source.text))]
-    while waiting:
-        top = waiting.pop().partition(".")[0]
+    pending = [*names, *sources, *(name for source in sources.values() for name in imports_in(source.text))]
+
+    while pending:
+        top = pending.pop().partition(".")[0]
         if top in seen:
             continue
         seen.add(top)
         for name, path in files_of(top, also):
-            if name not in found and (source := (known or {}).get(name) or read_source(name, path)):
-                found[name] = source
-                waiting += imports_in(source.text)
-    return found
+            if name not in reached and (source := (cached_sources or {}).get(name) or read_source(name, path)):
+                reached[name] = source
+                pending += imports_in(source.text)
+    return reached
 
 
 @lru_cache(maxsize=10_000)
 def imports_in(text: bytes) -> frozenset[str]:
     """Return the top-level names that a source file may import, including imports inside functions."""
     code = text.decode("utf-8-sig", "replace").replace("\r\n", "\n").replace("\r", "\n")
-    lines = (code[code.rfind("\n", 0, each.start()) + 1 : each.end()] for each in _IMPORT_TO_END.finditer(code))
-    words = _IMPORT_CALLS.findall(code)
-    for after_from, listed in _IMPORTS.findall("\n".join(lines)):
-        parts = (part.replace("\\", " ").split() for part in listed.split(","))
-        words += [after_from, *(part[0].partition(".")[0] for part in parts if part)]
-    return frozenset(filter(None, words))
+    lines = (code[code.rfind("\n", 0, match.start()) + 1 : match.end()] for match in _IMPORT_TO_END.finditer(code))
+    names = _IMPORT_CALLS.findall(code)
+    for after_from, after_import in _IMPORTS.findall("\n".join(lines)):
+        parts = (part.replace("\\", " ").split() for part in after_import.split(","))
+        names += [after_from, *(part[0].partition(".")[0] for part in parts if part)]
+    return frozenset(filter(None, names))
 
 
 def own_path() -> list[str]:
@@ -211,6 +214,7 @@ def files_of(top: str, also: str) -> Iterator[tuple[str, str]]:
         spec = None if top in _NEVER_OWN or not top.isidentifier() else find_spec(top)
     except (ImportError, ValueError, AttributeError):  # a module in `sys.modules` has no proper spec
         return
+
     if spec is None:
         return
     if spec.origin and is_own(top, spec.origin, also):
@@ -228,6 +232,7 @@ def files_below(
         names = sorted(os.listdir(directory))
     except OSError:
         return
+
     files = [name for name in names if name.endswith(".py") and re.fullmatch(r"\w+", name[:-3])]
     for name in files:
         if name != PACKAGE_FILE or prefix:
@@ -302,12 +307,18 @@ def _was_edited(module: ModuleType, source: Source) -> bool:
         compiled = {_behaviour(code) for code in codes_in(compile(tree, source.path, "exec", dont_inherit=True))}
     except (OSError, SyntaxError, ValueError):
         return True
+
     codes = (function.__code__ for function in _functions_of(module))
     if any(_behaviour(code) not in compiled for code in codes if code.co_filename == module.__file__):
         return True
-    stored = [node.id for node in ast.walk(tree) if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store)]
+
+    assigned_names = [
+        node.id for node in ast.walk(tree) if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store)
+    ]
     return os.stat(source.path).st_mtime > IMPORTED_S and any(
-        repr(vars(module).get(name)) != repr(value) for name, value in _constants(tree) if stored.count(name) == 1
+        repr(vars(module).get(name)) != repr(value)
+        for name, value in _constants(tree)
+        if assigned_names.count(name) == 1
     )
 
 
@@ -327,7 +338,7 @@ def codes_in(code: CodeType) -> Iterator[CodeType]:
 
 
 def _behaviour(code: CodeType) -> tuple[object, ...]:
-    constants = (_behaviour(each) if isinstance(each, CodeType) else each for each in code.co_consts)
+    constants = (_behaviour(constant) if isinstance(constant, CodeType) else constant for constant in code.co_consts)
     return code.co_name, code.co_code, code.co_names, *constants
 
 

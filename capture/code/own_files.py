@@ -12,6 +12,6 @@ LOCK: Final = "lock"
 
 def is_of_study(path: str) -> bool:
     """Return whether a path is among Penstock's own files in a study, which are never the inputs of a call."""
-    places = (Path(path), *Path(path).parents) if OWN in path else ()
+    candidates = (Path(path), *Path(path).parents) if OWN in path else ()
     # A directory of the user may have the same name, but it has no lock file.
-    return any(each.name == OWN and os.path.isfile(each / LOCK) for each in places)
+    return any(candidate.name == OWN and os.path.isfile(candidate / LOCK) for candidate in candidates)

@@ -85,8 +85,13 @@ def home_of(value: object, depth: int = 0) -> Key | None:
     key = _homes(len(sys.modules), len(_cells())).get(id(value))
     if key is None and _aliases(len(_cells())):
         main = attributes_of(sys.modules["__main__"])
-        found = (names for name, names in _aliases(len(_cells())).items() if main.get(name, MISSING) is value)
-        key = next((key_of(names, depth + 1) for names in found if main.get(names[0]) is not value and depth < 5), None)
+        matching_aliases = (
+            names for name, names in _aliases(len(_cells())).items() if main.get(name, MISSING) is value
+        )
+        key = next(
+            (key_of(names, depth + 1) for names in matching_aliases if main.get(names[0]) is not value and depth < 5),
+            None,
+        )
     return key if key is not None and key[0] != "__main__" and value_at(key) is value else None
 
 
@@ -98,11 +103,11 @@ def assigned_keys() -> list[Key]:
 
 def setter_calls() -> Iterator[tuple[Key, Call]]:
     """Yield the statements so far that look as if they change a setting, each with the key of its function."""
-    every = _all_facts()
+    all_facts = _all_facts()
     line = _current_line()
-    for facts in every:
+    for facts in all_facts:
         for call in facts.setters:
-            if (facts is not every[-1] or call.node.lineno < line) and (key := key_of(call.names)):
+            if (facts is not all_facts[-1] or call.node.lineno < line) and (key := key_of(call.names)):
                 yield key, call
 
 
@@ -119,10 +124,10 @@ def seeds_at_top_level() -> set[str]:
 
 def imported_modules() -> tuple[list[str], set[str]]:
     """Return the modules that the script has imported, and those among them whose names it never uses."""
-    every = _all_facts()
-    imported = [name for facts in every for name in facts.imported if name in sys.modules]
+    all_facts = _all_facts()
+    imported = [name for facts in all_facts for name in facts.imported if name in sys.modules]
     # A notebook usually imports in one cell what it uses in another.
-    unused = {*every[0].unused} if len(every) == 1 else {*_facts("\n".join(_cells())).unused}
+    unused = {*all_facts[0].unused} if len(all_facts) == 1 else {*_facts("\n".join(_cells())).unused}
     return [*dict.fromkeys(imported)], unused
 
 
@@ -133,12 +138,21 @@ def arguments_of(call: Call) -> tuple[list[Any], dict[str, Any], list[Any]] | No
     """
     main = attributes_of(sys.modules["__main__"])
     node = call.node
-    parts = [*node.args, *(each.value for each in node.keywords)]
+    parts = [*node.args, *(keyword.value for keyword in node.keywords)]
     decorated = [main.get(call.decorated)] if call.decorated else []
-    inner = [it for it in top_level(ast.List(parts, ast.Load())) if isinstance(it, ast.Call | ast.NamedExpr)]
-    has_calls = not all(isinstance(it, ast.Call) and ".".join(dotted(it.func)) in _HARMLESS for it in inner)
-    if not call.is_certain or has_calls or any(getattr(it, "__name__", "") != call.decorated for it in decorated):
+    inner_calls = [
+        child for child in top_level(ast.List(parts, ast.Load())) if isinstance(child, ast.Call | ast.NamedExpr)
+    ]
+    has_calls = not all(
+        isinstance(child, ast.Call) and ".".join(dotted(child.func)) in _HARMLESS for child in inner_calls
+    )
+    if (
+        not call.is_certain
+        or has_calls
+        or any(getattr(definition, "__name__", "") != call.decorated for definition in decorated)
+    ):
         return None
+
     gather = ast.Call(
         ast.parse("lambda *args, **keywords: ([*args], keywords)", mode="eval").body, node.args, node.keywords
     )
@@ -157,10 +171,12 @@ def key_of(names: Key, depth: int = 0) -> Key | None:
         key = (str(root.__module__), *root.__qualname__.split("."))
     if key is None or value_at(key) is not root:
         key = home_of(root, depth)
+
     if type(root) is CACHE and names[1:2] == (CALLED,):
         return str(root.__module__), root.__qualname__, *names[1:]
     if key is None or key[0] == "__main__":
         return None
+
     for name in names[1:-1]:
         inner = value_at((*key, name))
         key = (inner.__name__,) if type(inner) is ModuleType and inner.__name__ in sys.modules else (*key, name)
@@ -199,7 +215,7 @@ def top_level(node: ast.AST) -> Iterator[ast.AST]:
 
 
 @lru_cache(maxsize=1)
-def _homes(modules: int, cells: int) -> dict[int, Key]:
+def _homes(module_count: int, cell_count: int) -> dict[int, Key]:
     homes: dict[int, Key] = {}
     for name in (*loaded_modules(), *imported_modules()[0]):
         if name != "builtins":
@@ -210,7 +226,7 @@ def _homes(modules: int, cells: int) -> dict[int, Key]:
 
 
 @lru_cache(maxsize=1)
-def _aliases(cells: int) -> dict[str, Key]:
+def _aliases(cell_count: int) -> dict[str, Key]:
     return {name: names for facts in _all_facts() for name, names in facts.aliases.items()}
 
 
@@ -246,26 +262,45 @@ def _facts(text: str | bytes) -> _Facts:
         tree = ast.parse(text)
     except (SyntaxError, ValueError):  # A cell with a mistake has not run.
         return facts
-    guards = [it for it in tree.body if isinstance(it, ast.If) and "__name__ == '__main__'" in ast.unparse(it.test)]
-    certain = {id(it) for block in (tree.body, *(each.body for each in guards)) for it in block}
-    used = {it.id for it in ast.walk(tree) if isinstance(it, ast.Name)}
+
+    guards = [
+        statement
+        for statement in tree.body
+        if isinstance(statement, ast.If) and "__name__ == '__main__'" in ast.unparse(statement.test)
+    ]
+    certain_ids = {id(statement) for block in (tree.body, *(guard.body for guard in guards)) for statement in block}
+    used_names = {child.id for child in ast.walk(tree) if isinstance(child, ast.Name)}
     for node in top_level(tree):
         match node:
             case ast.Import(aliases):
-                facts.imported.extend(it.name for it in aliases)
-                facts.unused.extend(it.name for it in aliases if not it.asname and it.name.split(".")[0] not in used)
+                facts.imported.extend(alias.name for alias in aliases)
+                facts.unused.extend(
+                    alias.name for alias in aliases if not alias.asname and alias.name.split(".")[0] not in used_names
+                )
             case ast.ImportFrom(str(module), aliases, 0):
-                facts.imported.extend([module, *(f"{module}.{it.name}" for it in aliases)])
-                facts.unused.extend(f"{module}.{it.name}" for it in aliases if (it.asname or it.name) not in used)
+                facts.imported.extend([module, *(f"{module}.{alias.name}" for alias in aliases)])
+                facts.unused.extend(
+                    f"{module}.{alias.name}" for alias in aliases if (alias.asname or alias.name) not in used_names
+                )
             case ast.Expr(ast.Call(function) as call) if (names := dotted(function)) and SETTER.fullmatch(names[-1]):
-                facts.setters.append(Call(names, call, id(node) in certain))
+                facts.setters.append(Call(names, call, id(node) in certain_ids))
             case ast.Assign([target], value):
-                found = ((it.id, dotted(source)) for it, source in pairs_in(target, value) if isinstance(it, ast.Name))
-                facts.aliases.update((name, names) for name, names in found if len(names) > 1)
-    for node in (it for it in ast.walk(tree) if isinstance(it, ast.FunctionDef | ast.ClassDef) and id(it) in certain):
-        for call in (it for it in node.decorator_list if isinstance(it, ast.Call)):
+                assignments = (
+                    (variable.id, dotted(source))
+                    for variable, source in pairs_in(target, value)
+                    if isinstance(variable, ast.Name)
+                )
+                facts.aliases.update((name, names) for name, names in assignments if len(names) > 1)
+
+    for node in (
+        child
+        for child in ast.walk(tree)
+        if isinstance(child, ast.FunctionDef | ast.ClassDef) and id(child) in certain_ids
+    ):
+        for call in (decorator for decorator in node.decorator_list if isinstance(decorator, ast.Call)):
             if (names := dotted(call.func)) and SETTER.fullmatch(names[-1]):
                 facts.setters.append(Call(names, call, True, node.name))
+
     for node in ast.walk(tree):  # The values are read later, so it does not matter whether a statement has run.
         if isinstance(node, ast.Call):
             facts.called.extend(filter(None, [dotted(node.func)]))

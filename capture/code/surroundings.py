@@ -42,12 +42,12 @@ def named_variables(names: Iterable[str]) -> dict[str, str]:
     return {name: os.environ[name] for name in names}
 
 
-def warn_of_unsent_variables(named: Collection[str]) -> None:
+def warn_of_unsent_variables(sent_names: Collection[str]) -> None:
     """Warn about environment variables that this program has set or changed, but does not send with its calls.
 
     Each variable is reported only once.
     """
-    names = sorted(name for name in changed_since_start(os.environ) if name not in named and name not in _warned)
+    names = sorted(name for name in changed_since_start(os.environ) if name not in sent_names and name not in _warned)
     if names:
         _warned.update(names)
         log.warning(
@@ -61,14 +61,18 @@ def warn_of_unsent_variables(named: Collection[str]) -> None:
 def changed_since_start(variables: Mapping[str, str]) -> dict[str, str]:
     """Return those of some environment variables that this program has set or changed itself."""
     initial = _initial_environment()
-    return {name: it for name, it in variables.items() if initial.get(name) != it and not _OF_LIBRARIES.match(name)}
+    return {
+        name: value for name, value in variables.items() if initial.get(name) != value and not _OF_LIBRARIES.match(name)
+    }
 
 
 @cache
 def _initial_environment() -> dict[str, str]:
     """Return the environment with which this process started, or the current environment if that is unavailable."""
-    found = own_main.environment or system.initial_environment()
-    return found if "PATH" in found else dict(os.environ)  # PATH is missing if `setproctitle` has overwritten it
+    environment = own_main.environment or system.initial_environment()
+    return (
+        environment if "PATH" in environment else dict(os.environ)
+    )  # PATH is missing if `setproctitle` has overwritten it
 
 
 def matching_files(patterns: Sequence[str], directory: str) -> list[str]:
@@ -77,24 +81,24 @@ def matching_files(patterns: Sequence[str], directory: str) -> list[str]:
     As in a shell, a hidden file matches only if the pattern spells out its leading dot. Raises InvalidArgument if a
     pattern matches no file.
     """
-    found: list[str] = []
+    paths: list[str] = []
     for pattern in patterns:
-        some = [*_matches(os.path.expanduser(pattern), directory)]
-        if not some:
+        matches = [*_matches(os.path.expanduser(pattern), directory)]
+        if not matches:
             raise InvalidArgument(
                 f"files has {pattern!r}, which matches no file in {directory}",
                 'give paths or patterns, such as files=["data/*.csv"]',
             )
-        found += some
-    return sorted({*found})
+        paths += matches
+    return sorted({*paths})
 
 
 def _matches(pattern: str, directory: str) -> Iterator[str]:
     is_literal = os.path.exists(os.path.join(directory, pattern))  # a real file name may contain glob characters
     for name in [pattern] if is_literal else glob.glob(pattern, root_dir=directory, recursive=True):
         path = os.path.normpath(os.path.join(directory, name))
-        inside = glob.glob(os.path.join(glob.escape(path), "**"), recursive=True) if os.path.isdir(path) else [path]
-        yield from (each for each in inside if os.path.isfile(each) and not is_of_study(each))
+        candidates = glob.glob(os.path.join(glob.escape(path), "**"), recursive=True) if os.path.isdir(path) else [path]
+        yield from (candidate for candidate in candidates if os.path.isfile(candidate) and not is_of_study(candidate))
 
 
 @cache
@@ -104,27 +108,27 @@ def definitions_in(text: bytes) -> bytes:
     Tracebacks need these lines. The rest is left out because it may contain a password.
     """
     lines = text.splitlines()
-    kept = [b""] * len(lines)
+    retained_lines = [b""] * len(lines)
     with suppress(SyntaxError, ValueError):
         for node in ast.walk(ast.parse(text)):
             if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef):
-                kept[node.lineno - 1 : node.end_lineno] = lines[node.lineno - 1 : node.end_lineno]
-    return b"\n".join(kept)
+                retained_lines[node.lineno - 1 : node.end_lineno] = lines[node.lineno - 1 : node.end_lineno]
+    return b"\n".join(retained_lines)
 
 
 @lru_cache(maxsize=1_000)
 def imports_of(code: CodeType) -> frozenset[str]:
     """Return the names of the modules that the bytecode of a function imports."""
-    instructions = (each for inner in codes_in(code) for each in dis.get_instructions(inner))
-    return frozenset(each.argval for each in instructions if each.opname == "IMPORT_NAME")
+    instructions = (instruction for inner in codes_in(code) for instruction in dis.get_instructions(inner))
+    return frozenset(instruction.argval for instruction in instructions if instruction.opname == "IMPORT_NAME")
 
 
 def library_versions() -> dict[str, str]:
     """Return the `__version__` of each imported third-party package that has one."""
-    found = {}
+    versions = {}
     for name, module in sys.modules.copy().items():
         if "." not in name and name not in sys.stdlib_module_names and not name.startswith(("_", "penstock")):
             version = attributes_of(module).get("__version__")
             if isinstance(version, str):
-                found[name] = str(version)
-    return found
+                versions[name] = str(version)
+    return versions

@@ -72,16 +72,21 @@ class InputCheck:
         that the file matches one record, and otherwise only the last of these calls runs again.
         """
         records = {data: Record.unpack(data) for data in {*packed}}
-        found = {data: self._of_reads(record) for data, record in records.items()}
-        verdicts = [Verdict(found[data]) for data in packed]
+        changes = {data: self._of_reads(record) for data, record in records.items()}
+        verdicts = [Verdict(changes[data]) for data in packed]
+
         writers = dict[str, list[tuple[int, bool]]]()
-        written = {data: [it for it in record.inputs if it[0] == WRITTEN] for data, record in records.items()}
+        written = {
+            data: [recorded_input for recorded_input in record.inputs if recorded_input[0] == WRITTEN]
+            for data, record in records.items()
+        }
         for index, data in enumerate(packed):
             if written[data]:
                 paths = [self._places(records[data], name)[0] for _, name, _ in written[data]]
-                verdicts[index] = Verdict(found[data], paths)
-                for path, each in zip(paths, written[data], strict=True):
-                    writers.setdefault(path, []).append((index, self._holds(records[data], *each)))
+                verdicts[index] = Verdict(changes[data], paths)
+                for path, output in zip(paths, written[data], strict=True):
+                    writers.setdefault(path, []).append((index, self._holds(records[data], *output)))
+
         for path, calls in writers.items():
             is_being_written = path in self._writers and not self._writers[path].done()
             if not is_being_written and not any(holds or verdicts[index].changed for index, holds in calls):
@@ -92,7 +97,7 @@ class InputCheck:
         """Return what has changed since a checkpoint, or "". Outputs only have to exist, since they may have grown."""
         record = Record.unpack(packed)
         outputs = (self._places(record, name)[0] for kind, name, _ in record.inputs if kind == WRITTEN)
-        return self._of_reads(record) or next((f"the file {it}" for it in outputs if not os.path.exists(it)), "")
+        return self._of_reads(record) or next((f"the file {path}" for path in outputs if not os.path.exists(path)), "")
 
     def _of_reads(self, record: Record) -> str:
         if record.setup and self._view.setup not in ("", record.setup):
@@ -102,10 +107,12 @@ class InputCheck:
         for kind, name, state in record.inputs:
             if kind != WRITTEN and not self._holds(record, kind, name, state):
                 return self._label(kind, name)
+
         if record.setup != (self._view.setup or os.environ.get(SETUP, "")):
             self._warn(setup_warning(self._view.name, bool(record.setup)))
         if record.is_incomplete:
             self._view.unwatched(f"{inputs.HIDING}its libraries")
+
         for kind, name, _ in record.inputs:
             if kind == VARIABLE and name.startswith((inputs.UNWATCHED, inputs.APPENDED)):
                 self._view.unwatched(name)
@@ -125,18 +132,26 @@ class InputCheck:
         """Check the files that a `setup` has used. Unlike the files of calls, they may exist only on the nodes."""
         check = InputCheck(self._view._replace(is_local=False), self._warn, {})
         record = Record.unpack(packed)._replace(directory=directory)  # The project may have been copied from there.
-        return next((self._label(*each[:2]) for each in record.inputs if not check._holds(record, *each)), "")
+        return next(
+            (
+                self._label(*recorded_input[:2])
+                for recorded_input in record.inputs
+                if not check._holds(record, *recorded_input)
+            ),
+            "",
+        )
 
     def _holds(self, record: Record, kind: int, name: str, state: State) -> bool:
         """Return whether an input is unchanged. An input that this program cannot see passes with a warning."""
-        places = [name] if kind in _LABELS else self._places(record, name)
-        if all(self._is_same(kind, place, state) for place in places):
+        candidates = [name] if kind in _LABELS else self._places(record, name)
+        if all(self._is_same(kind, candidate, state) for candidate in candidates):
             return True
-        if self._view.is_local or state == inputs.UNKNOWN or not self._is_hidden(record, kind, places[0], state):
+        if self._view.is_local or state == inputs.UNKNOWN or not self._is_hidden(record, kind, candidates[0], state):
             return False
-        what = {VARIABLE: f"environment variable {name}", LIBRARY: "libraries"}.get(kind, "files")
+
+        subject = {VARIABLE: f"environment variable {name}", LIBRARY: "libraries"}.get(kind, "files")
         self._warn(
-            f"this program cannot see the {what} with which the pool on {record.host} has computed results of "
+            f"this program cannot see the {subject} with which the pool on {record.host} has computed results of "
             f"{self._view.name}, so the results are reused without that check: after a change, pass reuse=False"
         )
         return True
@@ -157,13 +172,20 @@ class InputCheck:
 
         In a copy of a project, an absolute path may have come from `__file__`, or may still lead to the original.
         """
-        ours = self._view.directory
-        theirs = record.directory
+        our_directory = self._view.directory
+        recorded_directory = record.directory
         if not os.path.isabs(name):
-            return [os.path.join(ours, name)]
-        if not theirs or theirs == ours or not name.startswith((theirs + os.sep, theirs + "\0")):
+            return [os.path.join(our_directory, name)]
+        if (
+            not recorded_directory
+            or recorded_directory == our_directory
+            or not name.startswith((recorded_directory + os.sep, recorded_directory + "\0"))
+        ):
             return [name]
-        return [ours + name.removeprefix(theirs), *([name] if os.path.isdir(theirs) else [])]
+        return [
+            our_directory + name.removeprefix(recorded_directory),
+            *([name] if os.path.isdir(recorded_directory) else []),
+        ]
 
     def _compare(self, kind: int, name: str, state: State) -> bool:
         if kind == VARIABLE and name == SETUP and self._view.setup:

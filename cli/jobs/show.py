@@ -51,17 +51,21 @@ def show_job(job: Job, options: Options) -> None:
     if options.json:
         output.print_json(details)
         return
+
     if sys.stdout.isatty() and details.runs and (run := details.runs[-1]).attempt == details.attempt:
         details = replace(details, started_ms=round(1000 * run.started_at))  # The broker hears of a start only later.
     output.one(dict(_properties(details)), as_json=False, wraps=True)
     if details.status == "cancelled" and job.wait(0) and job.outcome is not None:
         note_first_error(job.outcome, set())
+
     output.section("history", _history(details), HISTORY_COLUMNS, spare=())
     output.section("runs", _runs(details), READABLE_RUN_COLUMNS if sys.stdout.isatty() else RUN_COLUMNS, ["started"])
-    earlier = details.dropped + len(details.lines[:-LINES])
-    if earlier:
-        output.note(f"{earlier} earlier lines: penstock job log {details.id}")
+
+    omitted_count = details.dropped + len(details.lines[:-LINES])
+    if omitted_count:
+        output.note(f"{omitted_count} earlier lines: penstock job log {details.id}")
     output.section("log", ({"line": line} for line in details.lines[-LINES:]), ("line",))
+
     if details.status == "dead" and details.call and not details.retried_as:
         output.note(str((details.error or {}).get("traceback", "")).rstrip())
         output.note(f"to open the debugger at the error, run: penstock job debug {details.id}")
@@ -74,19 +78,22 @@ def show_log(job: Job, count: int | None, follow: bool, options: Options) -> Non
     """
     deadline = None if options.timeout is None else monotonic() + options.timeout
     details = job.describe()
+
     # Lines are numbered from the start of the log. The broker keeps only the latest lines, and `dropped` counts the
     # lines it discarded.
-    printed = details.dropped
+    next_line = details.dropped
     if count is not None:
-        printed = max(printed, details.dropped + len(details.lines) - count)
-    elif printed:
-        output.note(f"the first {printed} lines are no longer stored")
+        next_line = max(next_line, details.dropped + len(details.lines) - count)
+    elif next_line:
+        output.note(f"the first {next_line} lines are no longer stored")
+
     while True:
-        if details.dropped > printed:
-            output.note(f"{details.dropped - printed} lines are missing: the job logs faster than they are read")
-        for line in details.lines[max(0, printed - details.dropped) :]:
+        if details.dropped > next_line:
+            output.note(f"{details.dropped - next_line} lines are missing: the job logs faster than they are read")
+        for line in details.lines[max(0, next_line - details.dropped) :]:
             output.print_json({"line": line}) if options.json else output.print_line(line)
-        printed = details.dropped + len(details.lines)
+        next_line = details.dropped + len(details.lines)
+
         if not follow or details.status not in UNFINISHED:
             return
         if deadline is not None and monotonic() >= deadline:
@@ -96,6 +103,7 @@ def show_log(job: Job, count: int | None, follow: bool, options: Options) -> Non
                 f"job {job.id} is {details.status} and did not end within {options.timeout:g} s",
                 job._run(why_late(job.queue, job.offset)),
             )
+
         with suppress(Timeout):
             job.wait(timeout=POLL_S)
         details = job.describe()
@@ -106,11 +114,13 @@ def _properties(details: JobDetails) -> Iterator[tuple[str, Any]]:
     fields = {"id": details.id, "call": details.call} | output.jsonable(details)
     if details.call and not str(details.task).startswith(FUNCTION):
         fields["arguments"] = None  # Nobody can read the pickles.
+
     for name, value in fields.items():
         if name in OWN_SECTIONS or value in (None, [], {}) or (name in ("dropped", "priority") and not value):
             continue
         if name == "size" and details.arguments is not None:
             continue
+
         if name == "error":
             yield "error", f"{value.get('type', 'Error')}: {value.get('message', '')}"
         elif name.endswith("_ms") and name != "time_limit_ms":
@@ -128,15 +138,17 @@ def _properties(details: JobDetails) -> Iterator[tuple[str, Any]]:
 
 def _bar(fraction: float) -> str:
     """Return a progress bar, or "" if stdout is not a terminal."""
-    full = round(BAR_WIDTH * fraction)
-    return f"  [{'#' * full}{'.' * (BAR_WIDTH - full)}]" if sys.stdout.isatty() else ""
+    filled_width = round(BAR_WIDTH * fraction)
+    return f"  [{'#' * filled_width}{'.' * (BAR_WIDTH - filled_width)}]" if sys.stdout.isatty() else ""
 
 
 def _history(details: JobDetails) -> Iterator[dict[str, Any]]:
     for step in details.history:
-        what = step_word(step.what, step.attempt) if sys.stdout.isatty() else step.what
-        at = _local_time(step.at_ms)  # A terminal has no room for the year and the time zone, which are shown above.
-        yield {**output.jsonable(step), "at": at[5:23] if sys.stdout.isatty() else at, "what": what}
+        event = step_word(step.what, step.attempt) if sys.stdout.isatty() else step.what
+        timestamp = _local_time(
+            step.at_ms
+        )  # A terminal has no room for the year and the time zone, which are shown above.
+        yield {**output.jsonable(step), "at": timestamp[5:23] if sys.stdout.isatty() else timestamp, "what": event}
 
 
 def _runs(details: JobDetails) -> Iterator[dict[str, Any]]:

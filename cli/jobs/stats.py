@@ -49,13 +49,16 @@ def stats(options: Options, id: str) -> None:
     queue, spans = parse_array_id(id)
     with options.reading() as client:
         study = client._run(Summary(queue, spans).read(spans))
+
     if options.json:
         output.print_json(report.fields_of(study))
         return
+
     output.one({"id": study.id, **report.headline(study)}, as_json=False)
     output.section("functions", report.functions_of(study), FUNCTION_COLUMNS)
     output.section("slowest", _readable(report.rows_of(study, study.slowest.jobs())), SLOWEST_COLUMNS, ["host"])
     output.section("errors", report.errors_of(study), ERROR_COLUMNS, ())
+
     for sentence in report.advice_of(study):
         if sys.stdout.isatty():
             for line in ["", *textwrap.wrap(output.cell(sentence), ADVICE_WIDTH, break_on_hyphens=False)]:
@@ -91,17 +94,20 @@ def timeline(options: Options, id: str, out: str) -> None:
     from ...client.types.job_ids import parse_array_id
     from ...web.study_html import study_file
 
-    (queue, spans), bars = parse_array_id(id), Timeline()
+    (queue, spans), chart = parse_array_id(id), Timeline()
     with options.reading() as client:
-        study = client._run(Summary(queue, spans).read(spans, bars.add))
-    page = study_file(study, bars.data(study)).encode(errors="replace")
+        study = client._run(Summary(queue, spans).read(spans, chart.add))
+    page = study_file(study, chart.data(study)).encode(errors="replace")
+
     if out == "-":
         sys.stdout.buffer.write(page)
         return
+
     try:
         Path(out).write_bytes(page)
     except OSError as error:
         raise InvalidArgument(f"{out} cannot be written: {error.strerror}", "give a file such as night.html") from error
+
     if options.json:
         output.print_json({"id": study.id, "jobs": study.total, "file": out})
     else:

@@ -67,19 +67,21 @@ NEEDS_HELP: Final = {
 
 def indices(text: str) -> Sequence[int]:
     """Parse the numbers of --array, such as 1-500, 0-100:10 (every tenth) or 1,5,7-9. Duplicates are removed."""
-    found: list[int] = []
+    all_numbers: list[int] = []
     parts = text.split(",")
     for part in parts:
         match = PART.fullmatch(part.strip())
         if match is None or int(match[2] or match[1]) < int(match[1]) or match[3] == "0":
             raise click.BadParameter(f"{text!r} is not a range (give for example 1-500, 0-100:10 or 1,5,7-9)")
+
         numbers = range(int(match[1]), int(match[2] or match[1]) + 1, int(match[3] or 1))
-        if len(found) + len(numbers) > ARRAY_MAX:
+        if len(all_numbers) + len(numbers) > ARRAY_MAX:
             raise click.BadParameter(f"{text!r} is more than {ARRAY_MAX} jobs")
         if len(parts) == 1:
             return numbers
-        found += numbers
-    return list(dict.fromkeys(found))
+        all_numbers += numbers
+
+    return list(dict.fromkeys(all_numbers))
 
 
 def task_options(function: Callable[..., Any]) -> Callable[..., Any]:
@@ -187,55 +189,67 @@ def submit(
         raise InvalidArgument("--label is given without --from", "name a spreadsheet, such as --from params.csv")
     if source is not None and (array is not None or arguments == "-"):
         raise InvalidArgument("--from is given with --array or -", "give one of them")
-    known = task_of(options, queue, tasks, task)
-    lines = Numbers("Q")
-    with PackedJobs() as packed, PackedJobs() as labelled:
+
+    task_object = task_of(options, queue, tasks, task)
+    line_numbers = Numbers("Q")
+    with PackedJobs() as packed, PackedJobs() as packed_labels:
         if source is not None:
-            _pack(_rows(source, arguments, known, labels, lines, labelled), None, packed, lines)
+            _pack(
+                _rows(source, arguments, task_object, labels, line_numbers, packed_labels), None, packed, line_numbers
+            )
         elif array is not None:
-            _pack(_array(parse_json("{}" if arguments is None else arguments, "ARGUMENTS"), array), known, packed)
+            _pack(_array(parse_json("{}" if arguments is None else arguments, "ARGUMENTS"), array), task_object, packed)
         elif arguments == "-":
             with output.counted(text_lines(sys.stdin.buffer), "lines") as texts:
-                _pack(_values(texts, lines), known, packed, lines)
+                _pack(_values(texts, line_numbers), task_object, packed, line_numbers)
         elif arguments is not None:
-            _pack([parse_json(arguments, "ARGUMENTS", _meant(queue, arguments) or EXAMPLE)], known, packed)
+            _pack([parse_json(arguments, "ARGUMENTS", _meant(queue, arguments) or EXAMPLE)], task_object, packed)
         else:
             hint = _meant("QUEUE", queue) or "give a JSON value, - for the lines of stdin, or --from FILE"
             raise InvalidArgument("ARGUMENTS is missing", hint)
-        chosen = options_for(len(packed), **values) | labelled.as_labels()
-        spec = spec_of(queue, task, known, chosen)
-        if source is not None and known is not None and known._signature and known._signature.converts:
+
+        job_options = options_for(len(packed), **values) | packed_labels.as_labels()
+        spec = spec_of(queue, task, task_object, job_options)
+        if (
+            source is not None
+            and task_object is not None
+            and task_object._signature
+            and task_object._signature.converts
+        ):
             spec = spec.with_headers({TYPED: True})
+
         if dry_run:
-            first = [{"arguments": unpack(body)} for body in islice(packed, SHOWN_MAX)]
-            for each, own in zip(first, labelled, strict=False):
-                each["labels"] = unpack(own)
-            print_dry_run(first, len(packed), options.json)
+            previews = [{"arguments": unpack(body)} for body in islice(packed, SHOWN_MAX)]
+            for preview, label_body in zip(previews, packed_labels, strict=False):
+                preview["labels"] = unpack(label_body)
+            print_dry_run(previews, len(packed), options.json)
             return OK
+
         with options.connect() as client:
             check_notify(client, notify)
             check_max_dead(client, max_dead)
-            with stored_jobs(options, values["once"], array or lines, LINE if lines else NUMBER):
+            with stored_jobs(options, values["once"], array or line_numbers, LINE if line_numbers else NUMBER):
                 jobs = submit_jobs(client, spec, packed, options)
             limit_dead(client, jobs, max_dead)
             watch_submitted(client, jobs.id, notify)
             note_retention(client, jobs, options)
             if wait:
                 return print_results(client, jobs, options)
+
     print_ids([jobs.id] if array is not None or source is not None else ids_in(jobs.id), options)
     return OK
 
 
 def options_for(count: int, after_each: str | None, **values: Any) -> dict[str, Any]:
     """Return the options for `Client.submit_many`. Raise InvalidArgument if they do not fit `count` jobs."""
-    chosen = given(values)
-    if (id := chosen.pop("id", None)) is not None:
+    job_options = given(values)
+    if (id := job_options.pop("id", None)) is not None:
         if count != 1:
             raise InvalidArgument(f"--id is given for {count} jobs", "each job needs an id of its own")
-        chosen["ids"] = [id]
+        job_options["ids"] = [id]
     if after_each is not None:
-        chosen["afters"] = _one_each(after_each, count)
-    return chosen
+        job_options["afters"] = _one_each(after_each, count)
+    return job_options
 
 
 def _one_each(id: str, count: int) -> list[str]:
@@ -243,29 +257,31 @@ def _one_each(id: str, count: int) -> list[str]:
     from ...client.types.job_ids import parse_array_id
 
     _, spans = parse_array_id(id)
-    named = sum(length for _, length in spans)
-    if named != count:
+    parent_count = sum(length for _, length in spans)
+    if parent_count != count:
         raise InvalidArgument(
-            f"--after-each {id} stands for {named} jobs, but {count} are submitted",
+            f"--after-each {id} stands for {parent_count} jobs, but {count} are submitted",
             "give a range with one job for each new job",
         )
     return [*ids_in(id)]
 
 
-def _pack(many: Iterable[Any], task: Task[..., Any] | None, packed: PackedJobs, lines: Sequence[int] = ()) -> None:
+def _pack(
+    job_arguments: Iterable[Any], task: Task[..., Any] | None, packed: PackedJobs, line_numbers: Sequence[int] = ()
+) -> None:
     """Validate each job's arguments and add them to `packed`, or raise InvalidArgument.
 
-    `lines` holds the line number of each job read so far, for error messages.
+    `line_numbers` holds the line number of each job read so far, for error messages.
     """
-    for args in many:
+    for args in job_arguments:
         try:
             if task is not None:
                 task._prepare((), arguments_for(task, args))
             packed.add(args)
         except InvalidArgument as error:
-            if not lines:
+            if not line_numbers:
                 raise
-            raise InvalidArgument(f"line {lines[-1]}: {error.message}", error.hint) from error
+            raise InvalidArgument(f"line {line_numbers[-1]}: {error.message}", error.hint) from error
 
 
 def spec_of(queue: str, name: str | None, task: Task[..., Any] | None, options: dict[str, Any]) -> JobSpec:
@@ -292,19 +308,20 @@ def task_of(options: Options, queue: str, module: str | None, name: str | None) 
     from ...compute.loading.task_module import default_task, load_tasks
 
     note_other_code(options)
-    found = load_tasks(module, [queue]).values()
-    tasks = {task.name: task for task in found if task.queue == queue}
+    module_tasks = load_tasks(module, [queue]).values()
+    tasks = {task.name: task for task in module_tasks if task.queue == queue}
     if not tasks:
-        queues = ", ".join(sorted({repr(task.queue) for task in found}))
+        queues = ", ".join(sorted({repr(task.queue) for task in module_tasks}))
         raise InvalidArgument(
             f"{module} has no task for the queue {queue!r}", f"it has tasks for {queues}; is it the right module?"
         )
-    known = f"the queue {queue} has the tasks {', '.join(tasks)}"
+
+    task_listing = f"the queue {queue} has the tasks {', '.join(tasks)}"
     name = name or default_task(tasks)
     if name is None:
-        raise InvalidArgument(known, "choose one with --task")
+        raise InvalidArgument(task_listing, "choose one with --task")
     if name not in tasks:
-        raise InvalidArgument(f"{module} has no task {name!r} for the queue {queue!r}", known)
+        raise InvalidArgument(f"{module} has no task {name!r} for the queue {queue!r}", task_listing)
     return tasks[name]
 
 
@@ -315,49 +332,60 @@ def _is_served_by_demo(options: Options) -> bool:
     return bool(pools) and all(DEMO_TASKS in pool.tasks.split() for pool in pools)
 
 
-def _meant(queue: str, word: str) -> str:
+def _meant(queue: str, argument: str) -> str:
     """Return a hint for a file name or for JSON that was typed in the wrong place, or ""."""
-    quoted = shlex.quote(word)
-    if word.lower().removesuffix(".gz").endswith((".csv", ".tsv", ".xlsx", ".jsonl")):
+    quoted = shlex.quote(argument)
+    if argument.lower().removesuffix(".gz").endswith((".csv", ".tsv", ".xlsx", ".jsonl")):
         return f"to submit a job for each row, type `penstock job submit {queue} --from {quoted}`"
-    if word.endswith(".py"):
+    if argument.endswith(".py"):
         return f"submit to the queue of a task, or run the script with `penstock job run -- python {quoted}`"
-    return f"name the queue first: `penstock job submit QUEUE {quoted}`" if (queue, word[:1]) == ("QUEUE", "{") else ""
+    return (
+        f"name the queue first: `penstock job submit QUEUE {quoted}`" if (queue, argument[:1]) == ("QUEUE", "{") else ""
+    )
 
 
 def _rows(
     source: Source,
-    shared: str | None,
+    shared_json: str | None,
     task: Task[..., Any] | None,
     labels: Sequence[str],
-    lines: Numbers[int],
-    labelled: PackedJobs,
+    line_numbers: Numbers[int],
+    packed_labels: PackedJobs,
 ) -> Iterator[dict[str, Any]]:
-    """Yield the arguments for each row of a table. Append its line number to `lines`, and any labels to `labelled`."""
-    common = parse_json("{}" if shared is None else shared, "ARGUMENTS")
-    if not isinstance(common, dict):
-        raise InvalidArgument(f"ARGUMENTS is {json.dumps(common)}", 'with --from, give an object such as {"seed": 1}')
+    """Yield the arguments for each row of a table.
+
+    The row's line number is appended to `line_numbers`, and any labels to `packed_labels`.
+    """
+    shared_arguments = parse_json("{}" if shared_json is None else shared_json, "ARGUMENTS")
+    if not isinstance(shared_arguments, dict):
+        raise InvalidArgument(
+            f"ARGUMENTS is {json.dumps(shared_arguments)}", 'with --from, give an object such as {"seed": 1}'
+        )
+
     for row in source.arguments(None if task is None else task._signature, labels):
-        lines.append(row.line)
+        line_numbers.append(row.line)
         if labels:
-            labelled.add(row.labels)
-        if both := common.keys() & row.values.keys():
-            raise InvalidArgument(f"{min(both)!r} is both in ARGUMENTS and in the spreadsheet", "remove one of them")
-        found = common | row.values
+            packed_labels.add(row.labels)
+        if duplicates := shared_arguments.keys() & row.values.keys():
+            raise InvalidArgument(
+                f"{min(duplicates)!r} is both in ARGUMENTS and in the spreadsheet", "remove one of them"
+            )
+
+        arguments = shared_arguments | row.values
         if task is not None and task._signature is not None:
             try:
-                found = task._signature.from_table(found)
-                found = task._converted(found, {}) or found
+                arguments = task._signature.from_table(arguments)
+                arguments = task._converted(arguments, {}) or arguments
             except InvalidArgument as error:
                 raise InvalidArgument(f"line {row.line}: {error.message}", error.hint) from error
-        yield found
+        yield arguments
 
 
-def _values(texts: Iterable[str], lines: Numbers[int]) -> Iterator[Any]:
-    """Yield the JSON value of each non-empty line, and append the line's number to `lines`."""
+def _values(texts: Iterable[str], line_numbers: Numbers[int]) -> Iterator[Any]:
+    """Yield the JSON value of each non-empty line, and append the line's number to `line_numbers`."""
     for number, text in enumerate(texts, 1):
         if text.strip():
-            lines.append(number)
+            line_numbers.append(number)
             yield parse_json(text, f"line {number}", EACH_LINE)
 
 

@@ -53,14 +53,18 @@ def note_retention(client: Client, jobs: JobArray, options: Options) -> None:
 
     if len(jobs) < 2 or options.json:
         return
+
     try:
-        kept_ms = client.describe(jobs.queue).options["result_ttl_ms"]
-        kept = duration_text(kept_ms)
+        ttl_ms = client.describe(jobs.queue).options["result_ttl_ms"]
+        ttl_text = duration_text(ttl_ms)
     except PenstockError:  # The jobs are stored, so their ids must be printed in any case.
-        kept_ms = 0
-        kept = "the queue's --result-ttl"
-    since = "the last job" if keeps_arrays(client._connection) else "each job"
-    output.note(f"results are kept for {kept} after {since} ends; for longer: {keep_longer(jobs.queue, kept_ms)}")
+        ttl_ms = 0
+        ttl_text = "the queue's --result-ttl"
+
+    ttl_start = "the last job" if keeps_arrays(client._connection) else "each job"
+    output.note(
+        f"results are kept for {ttl_text} after {ttl_start} ends; for longer: {keep_longer(jobs.queue, ttl_ms)}"
+    )
 
 
 def check_max_dead(client: Client, max_dead: int | None) -> None:
@@ -85,18 +89,24 @@ def limit_dead(client: Client, jobs: JobArray, max_dead: int | None) -> None:
 
 
 @contextmanager
-def stored_jobs(options: Options, once: str | None, numbers: Sequence[int] | None, where: str) -> Iterator[None]:
+def stored_jobs(
+    options: Options, once: str | None, numbers: Sequence[int] | None, position_word: str
+) -> Iterator[None]:
     """If a submission fails partway, print the ids of the accepted jobs and add a hint on how to continue.
 
-    `numbers` holds each job's array number or stdin line number, and `where` is NUMBER or LINE accordingly.
+    `numbers` holds each job's array number or stdin line number, and `position_word` is NUMBER or LINE accordingly.
     """
     try:
         yield
     except PenstockError as error:
         if error.stored:
-            print_ids(ids_in(error.stored_ids) if where == LINE else [error.stored_ids], options)
+            print_ids(ids_in(error.stored_ids) if position_word == LINE else [error.stored_ids], options)
         # Say where to continue only after QueueFull. After other errors, the broker may have stored later jobs too.
         if not isinstance(error, InvalidArgument):
-            is_first = error.stored and isinstance(error, QueueFull)
-            go_on(error, once, f"continue with {where} {numbers[error.stored]}" if numbers and is_first else "")
+            can_continue = error.stored and isinstance(error, QueueFull)
+            go_on(
+                error,
+                once,
+                f"continue with {position_word} {numbers[error.stored]}" if numbers and can_continue else "",
+            )
         raise

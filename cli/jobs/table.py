@@ -28,17 +28,20 @@ def named_jobs(client: Client, id: str, latest: bool) -> JobArray:
 
     if "/" in id:
         return client.job_array(id).latest() if latest else client.job_array(id)
-    submitted = client.describe(id).next
+
+    submitted_count = client.describe(id).next
     jobs = client.jobs(id)
-    limit = describe_reading_limit(client, id) if len(jobs) < submitted else ""
-    if not jobs and limit:
-        raise NotFound(f"queue {id} has no jobs of yours to save", limit)
+    rights_notice = describe_reading_limit(client, id) if len(jobs) < submitted_count else ""
+    if not jobs and rights_notice:
+        raise NotFound(f"queue {id} has no jobs of yours to save", rights_notice)
     if not jobs:
         raise NotFound(f"queue {id} has no jobs to save", "a queue keeps finished jobs for its --result-ttl")
-    if limit:
-        output.note(f"warning: {limit}, so only those get a row, as long as they are kept")
-    elif len(jobs) < submitted:
-        output.note(f"warning: {submitted - len(jobs):,} of the queue's jobs are no longer kept, and get no row")
+
+    if rights_notice:
+        output.note(f"warning: {rights_notice}, so only those get a row, as long as they are kept")
+    elif len(jobs) < submitted_count:
+        output.note(f"warning: {submitted_count - len(jobs):,} of the queue's jobs are no longer kept, and get no row")
+
     if not latest:
         return jobs
     return client.job_array(array_id(id, spans_of([*dict.fromkeys(jobs.latest()._all_offsets())])))
@@ -67,11 +70,12 @@ def save_parquet(jobs: JobArray, target: str) -> int:
     parquet = library("pyarrow.parquet", "parquet")
     counts = Counter[str]()
     warnings: set[str] = set()
-    table, as_json = to_arrow((row | more for row, more in _rows(jobs, target, counts)), warnings)
+    table, json_columns = to_arrow((row | call_columns for row, call_columns in _rows(jobs, target, counts)), warnings)
+
     for warning in warnings:
         output.note(f"warning: {warning}")
-    if as_json:
-        output.note(f"warning: Parquet has no type for these columns, so they hold JSON: {', '.join(as_json)}")
+    if json_columns:
+        output.note(f"warning: Parquet has no type for these columns, so they hold JSON: {', '.join(json_columns)}")
     return _write(target, lambda file: parquet.write_table(table, file), counts)
 
 
@@ -85,13 +89,15 @@ def _rows(jobs: JobArray, target: str, counts: Counter[str]) -> Iterator[tuple[d
     path = Path(target).absolute()
     # Check the path before the slow work of reading all jobs.
     if target != STDOUT and (path.is_dir() or not path.parent.is_dir()):
-        why = "is a directory" if path.is_dir() else f"cannot be written: there is no directory {path.parent}"
-        raise InvalidArgument(f"{target} {why}", "name a file, such as study.csv")
+        problem = "is a directory" if path.is_dir() else f"cannot be written: there is no directory {path.parent}"
+        raise InvalidArgument(f"{target} {problem}", "name a file, such as study.csv")
+
     table = jobs._table()
     while not table.over:
         for row in jobs._run(table.more()):
             counts[RETRIED if row.get("retried_as") else row["status"]] += 1
             yield dict(columns_of(row)), row.get(APPENDED, {})
+
     if counts.keys() == {JobStatus.EXPIRED} and target != STDOUT and path.exists():
         hint = "a queue keeps them for its --result-ttl; name another file to save the table anyway"
         raise NotFound(f"the results of all these jobs have expired, so {target} stays as it is", hint)
@@ -108,11 +114,13 @@ def _write(target: str, write: Callable[[BinaryIO], None], counts: Counter[str])
         write(sys.stdout.buffer)
         sys.stdout.buffer.flush()
         return OK
+
     try:
         with open(target, "wb") as file:
             write(file)
     except OSError as error:
         raise InvalidArgument(f"{target} cannot be written: {error.strerror}", "name another file") from error
+
     statuses = ", ".join(f"{count:,} {status}" for status, count in counts.most_common())
     output.note(f"{target} has a row for each of {counts.total():,} jobs: {statuses}")
     return OK

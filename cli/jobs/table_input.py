@@ -136,8 +136,10 @@ def _is_json(head: bytes) -> bool:
     if not JSON_START.match(text):
         return False
 
-    first, *others = filter(None, map(str.strip, text.split("\n")))
-    is_title = first.endswith("}") and len(others) > 1 and not any(line.startswith("{") for line in others)
+    first_line, *other_lines = filter(None, map(str.strip, text.split("\n")))
+    is_title = (
+        first_line.endswith("}") and len(other_lines) > 1 and not any(line.startswith("{") for line in other_lines)
+    )
     return not is_title
 
 

@@ -53,11 +53,11 @@ def take_sample(client: Client, overview: Overview, pages: Collection[str], open
     """
     refused: dict[str, str] = {}
 
-    def ask(page: str, question: Callable[[], T]) -> T | None:
+    def fetch(page: str, request: Callable[[], T]) -> T | None:
         if page not in pages and page != NODES:
             return None
         try:
-            return question()
+            return request()
         except (PermissionDenied, ProtocolError, InvalidArgument, NotFound) as error:
             refused[page] = f"{error.message} ({error.hint})" if error.hint else error.message
             return None
@@ -67,13 +67,13 @@ def take_sample(client: Client, overview: Overview, pages: Collection[str], open
         client.status(),
         overview.totals,
         overview.queues,
-        ask(POOLS, client.pools),
-        ask(NODES, client.cluster),
-        ask(CLIENTS, client.users.clients),
-        ask(JOBS, lambda: [*running_jobs(client, {opened: 0})]),
+        fetch(POOLS, client.pools),
+        fetch(NODES, client.cluster),
+        fetch(CLIENTS, client.users.clients),
+        fetch(JOBS, lambda: [*running_jobs(client, {opened: 0})]),
         opened,
         refused,
-        ask(JOBS, lambda: cast("QueueInfo", client.describe(opened))),
+        fetch(JOBS, lambda: cast("QueueInfo", client.describe(opened))),
         overview._done(),
     )
 
@@ -99,17 +99,19 @@ class History:
         self._last: Sample | None = None
 
     def add(self, sample: Sample) -> None:
-        last = self._last
-        if last is not None and last.queues is sample.queues:
+        previous = self._last
+        if previous is not None and previous.queues is sample.queues:
             # The queue statistics have not been refreshed since the last sample. The user has only switched pages.
             return
         self._last = sample
-        if last is None:
+        if previous is None:
             return
+
         self.totals.append(_rates(sample.totals))
-        if last.status["node"] == sample.status["node"] and sample.at > last.at:
-            commits = sample.status["counters"]["commits"] - last.status["counters"]["commits"]
-            self.commits = max(0, commits) / (sample.at - last.at)  # The counter resets when the broker restarts.
+        if previous.status["node"] == sample.status["node"] and sample.at > previous.at:
+            commits = sample.status["counters"]["commits"] - previous.status["counters"]["commits"]
+            self.commits = max(0, commits) / (sample.at - previous.at)  # The counter resets when the broker restarts.
+
         for name, counts in sample.queues.items():
             if (counts.published_rate or counts.settled_rate) and name not in self.rates_of:
                 self.rates_of[name] = deque(maxlen=KEPT)

@@ -78,13 +78,14 @@ def _pool_lines(
     restarts = (f"{count_text(pool.restarts)} restarts", "yellow" if pool.restarts else DIM)
     phase = (pool.drain or pool.phase, "green" if pool.phase == "ready" and not pool.drain else "yellow")
     busy = f"{pool.busy} of {pool.ranks} ranks busy"
-    about = ((pool.name, "bold"), phase, busy, f"{count_text(pool.done)} done", failed, f"{pool.in_hand} in hand")
-    age = f"up {age_text(max(0.0, now_s - pool.started_ms / 1000))}"
-    yield words((*about, restarts, age, f"{pool.host}:{pool.pid}", " ".join(pool.queues), endpoint), width)
+    summary = ((pool.name, "bold"), phase, busy, f"{count_text(pool.done)} done", failed, f"{pool.in_hand} in hand")
+    uptime = f"up {age_text(max(0.0, now_s - pool.started_ms / 1000))}"
+    yield words((*summary, restarts, uptime, f"{pool.host}:{pool.pid}", " ".join(pool.queues), endpoint), width)
+
     ranks = [Rank(worker, now_s, pool.host_of(worker.rank)) for worker in pool.workers]
     yield from table(columns, ranks, width)[1:]
-    if (others := pool.ranks - len(pool.workers)) > 0 and pool.workers:
-        yield Text(f"     and {others} more ranks", DIM)
+    if (unlisted_count := pool.ranks - len(pool.workers)) > 0 and pool.workers:
+        yield Text(f"     and {unlisted_count} more ranks", DIM)
     for handler in pool.handlers:
         yield _handler_line(handler, width)
 

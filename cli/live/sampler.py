@@ -18,12 +18,12 @@ PATIENCE_S: Final = 2.0  # After this many seconds without an answer, the statis
 
 
 class Sampler:
-    """A context manager that polls the broker every `interval_s` and calls `ready` from its thread after each poll."""
+    """A context manager that polls the broker every `interval_s`. Its thread calls `on_poll` after each poll."""
 
-    def __init__(self, client: Client, interval_s: float, ready: Callable[[], None]) -> None:
+    def __init__(self, client: Client, interval_s: float, on_poll: Callable[[], None]) -> None:
         self._client = client
         self._interval_s = interval_s
-        self._ready = ready
+        self._ready = on_poll
         self._asked = ("", "")
         self._wanted = threading.Event()
         self._stopping = False
@@ -43,8 +43,8 @@ class Sampler:
     @property
     def trouble(self) -> str:
         """The reason why the statistics are stale, or "" if they are current."""
-        asked_s = self._asked_s
-        if not self._error and asked_s is not None and time.monotonic() - asked_s > PATIENCE_S:
+        started_s = self._asked_s
+        if not self._error and started_s is not None and time.monotonic() - started_s > PATIENCE_S:
             return "the broker does not answer"
         return self._error
 
@@ -71,13 +71,14 @@ class Sampler:
     def _run(self) -> None:
         overview: Overview | None = None
         # The time of the next queue refresh. A key press does not trigger one, since rates need a full interval.
-        due_s = 0.0
+        next_refresh_s = 0.0
         try:
             while not self._stopping:
                 self._wanted.clear()
-                is_due = overview is None or time.monotonic() >= due_s
+                is_due = overview is None or time.monotonic() >= next_refresh_s
                 self._asked_s = time.monotonic()
                 (page, opened) = self._asked
+
                 try:
                     if overview is None:
                         overview = self._client.overview()
@@ -87,11 +88,12 @@ class Sampler:
                     self._error = ""
                 except PenstockError as error:
                     self._error = error.message
+
                 self._asked_s = None
                 self._ready()
                 if is_due or self._error:
-                    due_s = time.monotonic() + self._interval_s
-                self._wanted.wait(max(0.0, due_s - time.monotonic()))
+                    next_refresh_s = time.monotonic() + self._interval_s
+                self._wanted.wait(max(0.0, next_refresh_s - time.monotonic()))
         except Exception as exception:  # The main thread re-raises the exception.
             self._crash = exception
             self._ready()

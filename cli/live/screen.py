@@ -45,12 +45,13 @@ class Picture(NamedTuple):
 
 def draw(sample: Sample, history: History, view: View, width: int, height: int, trouble: str = "") -> Picture:
     """Render the whole screen. `trouble` is the reason why the statistics are stale, if they are."""
-    head = [_title(sample, width)]
+    header = [_title(sample, width)]
     if height >= TALL:
-        head += _rates(sample, history, width)
-    head.append(_tabs(sample, view, width, trouble))
-    foot = [_foot(view, width)] if height >= TALL or view.typing else []
-    body_height = max(0, height - len(head) - len(foot))
+        header += _rates(sample, history, width)
+    header.append(_tabs(sample, view, width, trouble))
+    footer = [_foot(view, width)] if height >= TALL or view.typing else []
+
+    body_height = max(0, height - len(header) - len(footer))
     if view.page in sample.refused:
         body = [_cut(Text(one_line(sample.refused[view.page]), "yellow"), width)]
         scroll = 0
@@ -59,8 +60,9 @@ def draw(sample: Sample, history: History, view: View, width: int, height: int, 
     if trouble:
         for line in body[1:]:
             line.stylize(DIM)
+
     body = body[:body_height]
-    lines = [*head, *body, *[Text()] * (body_height - len(body)), *foot]
+    lines = [*header, *body, *[Text()] * (body_height - len(body)), *footer]
     return Picture(lines[:height], scroll)
 
 
@@ -68,17 +70,18 @@ def _title(sample: Sample, width: int) -> Text:
     status = sample.status
     role = (status["role"], "green" if status["role"] == "primary" else "yellow")
     members = sample.cluster.members if sample.cluster is not None else ()
-    down = [member for member in members if sample.cluster is not None and not sample.cluster.answers(member)]
+    down_members = [member for member in members if sample.cluster is not None and not sample.cluster.answers(member)]
     free_on_nodes = [member.room_bytes for member in members if member.room_bytes is not None]
     # Show the least free space of any node, because the primary refuses messages that do not fit on every node.
     free_bytes = min([status["storage"]["room_bytes"], *free_on_nodes])
+
     return words(
         [
             ("penstock", "bold"),
             status["version"],
             f"node {status['node']}",
             role,
-            *((f"node {member.node} DOWN", "bold red") for member in down),
+            *((f"node {member.node} DOWN", "bold red") for member in down_members),
             ("storage full", "bold red")
             if status["storage"]["full"] or not free_bytes
             else (f"free {size_text(free_bytes)}", "bold red" if free_bytes < LOW_ROOM else ""),
@@ -93,30 +96,31 @@ def _title(sample: Sample, width: int) -> Text:
 def _rates(sample: Sample, history: History, width: int) -> Iterator[Text]:
     """Yield the two header lines for incoming and outgoing messages, each with a rate, a sparkline and counts."""
     totals = sample.totals
-    spark = max(0, min(SPARK, width - 56))
+    sparkline_width = max(0, min(SPARK, width - 56))
     published, settled = zip(*history.totals, strict=True) if history.totals else ((), ())
-    waiting = [("ready", totals.ready), ("leased", totals.leased), ("delayed", totals.delayed)]
-    waiting += [("waiting", totals.waiting)] if totals.waiting else []
-    about_in: list[Part] = [f"{name} {count_text(count)}" for name, count in waiting]
+    counts = [("ready", totals.ready), ("leased", totals.leased), ("delayed", totals.delayed)]
+    counts += [("waiting", totals.waiting)] if totals.waiting else []
+    in_parts: list[Part] = [f"{name} {count_text(count)}" for name, count in counts]
     dead = (f"dead {count_text(totals.dead)}", "bold red" if totals.dead else "")
     done = f"done {count_text(sum(sample.done.values()))}"
-    about_out: list[Part] = [dead, done, f"commits {rate_text(history.commits)}/s", f"oldest {_age(totals.oldest_s)}"]
-    for name, style, rate, before, about in (
-        ("in", "cyan", totals.published_rate, published, about_in),
-        ("out", "green", totals.settled_rate, settled, about_out),
+    out_parts: list[Part] = [dead, done, f"commits {rate_text(history.commits)}/s", f"oldest {_age(totals.oldest_s)}"]
+
+    for name, style, rate, past_rates, parts in (
+        ("in", "cyan", totals.published_rate, published, in_parts),
+        ("out", "green", totals.settled_rate, settled, out_parts),
     ):
         line = Text.assemble((f"{name:<4}", style), (f"{rate_text(rate):>6}/s", "bold"), "  ")
-        line.append(sparkline(before, spark), style).append("  " * bool(spark))
-        yield line.append_text(words(about, width - line.cell_len))
+        line.append(sparkline(past_rates, sparkline_width), style).append("  " * bool(sparkline_width))
+        yield line.append_text(words(parts, width - line.cell_len))
 
 
-def _tabs(sample: Sample, view: View, width: int, trouble: str) -> Text:
+def _tabs(sample: Sample, view: View, width: int, stale_reason: str) -> Text:
     parts = [(f" {number} {tab} ", HEADER if tab == view.tab else "") for number, tab in enumerate(TABS, 1)]
-    at = time.strftime("%H:%M:%S", time.localtime(sample.at))
-    if trouble:
-        parts.append((f"no data since {at}: {trouble}", "bold red"))
+    timestamp = time.strftime("%H:%M:%S", time.localtime(sample.at))
+    if stale_reason:
+        parts.append((f"no data since {timestamp}: {stale_reason}", "bold red"))
         return _cut(words(parts, 10**6), width)
-    state = (f"frozen at {at}", "yellow") if view.held else (at, DIM)
+    state = (f"frozen at {timestamp}", "yellow") if view.held else (timestamp, DIM)
     return words(
         [*parts, state, *([(f"only {view.filter}", "cyan")] if view.filter and not view.typing else [])], width
     )
@@ -139,17 +143,22 @@ def _body(sample: Sample, history: History, view: View, width: int, body_height:
     if view.page == QUEUES:
         rows = [sample.queues[name] for name in view.order if name in sample.queues]
         index = view.order.index(view.selected) if view.selected in view.order else 0
-        first = max(0, index - body_height + 2)  # Scroll just far enough that the selected row is the last visible row.
-        chosen = sample.queues.get(view.selected)
-        seen = table(queue_columns(history, sample.done), rows[first : first + body_height], width, chosen)
-        return seen or [Text()], 0
+        first_row = max(
+            0, index - body_height + 2
+        )  # Scroll just far enough that the selected row is the last visible row.
+        selected_row = sample.queues.get(view.selected)
+        visible_lines = table(
+            queue_columns(history, sample.done), rows[first_row : first_row + body_height], width, selected_row
+        )
+        return visible_lines or [Text()], 0
+
     title, *lines = [*_other_rows(sample, view, width)]
     scroll = max(0, min(view.scroll, len(lines) - body_height + 1))
     return [title, *lines[scroll : scroll + body_height]], scroll
 
 
 def _other_rows(sample: Sample, view: View, width: int) -> Iterator[Text]:
-    fits = matcher(view.filter)
+    is_match = matcher(view.filter)
     if view.page == JOBS and sample.opened == view.selected and sample.running is not None:
         if sample.described is not None and sample.described.kind == QUEUE:
             yield from tenant_lines(sample.described, width)
@@ -157,14 +166,14 @@ def _other_rows(sample: Sample, view: View, width: int) -> Iterator[Text]:
         if not sample.running:
             yield words([(f"no job of {view.selected} is running", DIM)], width)
     elif view.page == POOLS and sample.pools is not None:
-        pools = [pool for pool in sample.pools if any(map(fits, (pool.name, pool.host, *pool.queues)))]
+        pools = [pool for pool in sample.pools if any(map(is_match, (pool.name, pool.host, *pool.queues)))]
         yield from ranks.pools_lines(pools, sample.at, width)
     elif view.page == NODES and sample.cluster is not None:
         yield from table(node_columns(sample.cluster), sample.cluster.members, width)
         yield Text()
         yield _cut(majority(sample.cluster), width)
     elif view.page == CLIENTS and sample.clients is not None:
-        clients = [each for each in sample.clients if fits(each.name) or fits(each.user or "")]
+        clients = [client for client in sample.clients if is_match(client.name) or is_match(client.user or "")]
         yield from table(client_columns(sample.at), clients, width)
     else:
         yield words([("loading ...", DIM)], width)
@@ -174,8 +183,8 @@ def _other_rows(sample: Sample, view: View, width: int) -> Iterator[Text]:
 
 
 def queue_columns(history: History, done: Mapping[str, int]) -> Sequence[Column[QueueCounts]]:
-    def rates(row: QueueCounts) -> str:
-        return sparkline([each.settled for each in history.rates_of.get(row.name, ())], SPARK)
+    def format_rates(row: QueueCounts) -> str:
+        return sparkline([past_rates.settled for past_rates in history.rates_of.get(row.name, ())], SPARK)
 
     return (
         Column("QUEUE", 12, lambda row: f"{row.name} (paused)" if row.paused else row.name,
@@ -190,7 +199,8 @@ def queue_columns(history: History, done: Mapping[str, int]) -> Sequence[Column[
         Column("OUT/s", 5, lambda row: rate_text(row.settled_rate), _dim_zero("settled_rate"), vanishes=2),
         Column("OLDEST", 7, lambda row: _age(row.oldest_s),
                lambda row: "yellow" if (row.oldest_s or 0) > LATE_S else ""),
-        Column(f"OUT, last {age_text(SPARK * history.interval_s)}", SPARK, rates, lambda row: "green", vanishes=5),
+        Column(f"OUT, last {age_text(SPARK * history.interval_s)}", SPARK, format_rates, lambda row: "green",
+               vanishes=5),
     )  # fmt: skip
 
 
@@ -208,15 +218,19 @@ def arranged(queues: Mapping[str, QueueCounts], history: History, view: View) ->
     Queues with similar rates keep their previous order. Otherwise rows would swap places at every refresh and be
     unreadable.
     """
-    fits = matcher(view.filter)
-    names = [name for name in queues if fits(name)]
+    is_match = matcher(view.filter)
+    names = [name for name in queues if is_match(name)]
     if view.sort == "name":
         return sorted(names)
+
     if view.sort in ("in", "out"):
-        before = {name: index for index, name in enumerate(view.order)}
+        old_positions = {name: index for index, name in enumerate(view.order)}
         index = 0 if view.sort == "in" else 1
-        steps = {name: _step(history.lately(name)[index]) for name in history.rates_of}
-        return sorted(names, key=lambda name: (-steps.get(name, 0), before.get(name, len(before)), name))
+        buckets = {name: _step(history.lately(name)[index]) for name in history.rates_of}
+        return sorted(
+            names, key=lambda name: (-buckets.get(name, 0), old_positions.get(name, len(old_positions)), name)
+        )
+
     attribute = {"ready": "ready", "leased": "leased", "dead": "dead", "age": "oldest_s"}[view.sort]
     return sorted(names, key=lambda name: (-(getattr(queues[name], attribute) or 0), name))
 
@@ -267,11 +281,11 @@ def majority(cluster: ClusterInfo) -> Text:
 
 def client_columns(now_s: float) -> Sequence[Column[ClientInfo]]:
     return (
-        Column("ID", 7, lambda each: str(each.id), vanishes=2),
-        Column("NAME", 16, lambda each: each.name, most=60, left=True),
-        Column("USER", 8, lambda each: each.user or "-", most=16, vanishes=3, left=True),
-        Column("ADDRESS", 16, lambda each: each.address or "-", most=30, vanishes=1, left=True),
-        Column("SINCE", 7, lambda each: age_text(max(0.0, now_s - each.since_ms / 1000))),
-        Column("LEASED", 7, lambda each: count_text(each.leased)),
-        Column("WAITING", 7, lambda each: count_text(each.waiting)),
+        Column("ID", 7, lambda client: str(client.id), vanishes=2),
+        Column("NAME", 16, lambda client: client.name, most=60, left=True),
+        Column("USER", 8, lambda client: client.user or "-", most=16, vanishes=3, left=True),
+        Column("ADDRESS", 16, lambda client: client.address or "-", most=30, vanishes=1, left=True),
+        Column("SINCE", 7, lambda client: age_text(max(0.0, now_s - client.since_ms / 1000))),
+        Column("LEASED", 7, lambda client: count_text(client.leased)),
+        Column("WAITING", 7, lambda client: count_text(client.waiting)),
     )

@@ -39,11 +39,11 @@ _KEY: Final = re.compile(r"\x1b\[[0-?]*[ -/]*[@-~]|\x1bO.|.", re.DOTALL)
 
 def keys_of(data: bytes) -> list[str]:
     """Decode terminal input into characters and key names. Unknown escape sequences are dropped."""
-    found = []
+    keys = []
     for key in _KEY.findall(data.decode(errors="ignore").replace("\x1bO", "\x1b[")):
         if key in NAMED or len(key) == 1:
-            found.append(NAMED.get(key, key))
-    return found
+            keys.append(NAMED.get(key, key))
+    return keys
 
 
 class Terminal:
@@ -98,6 +98,7 @@ class Terminal:
         readable, _, _ = select.select(sources, [], [], seconds)
         if self._wakeup_in in readable:
             os.read(self._wakeup_in, 4096)
+
         while self._received:
             number = self._received.pop(0)
             if number in ENDS:
@@ -108,6 +109,7 @@ class Terminal:
             elif number == signal.SIGCONT:
                 self._give_back()
                 self._take()
+
         if self._keys not in readable or self._keys is None:
             return []
         try:

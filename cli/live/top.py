@@ -100,17 +100,19 @@ def _print_once(client: Client, view: View, interval_s: float) -> None:
     time.sleep(interval_s)
     overview.refresh()
     sample = take_sample(client, overview, (view.tab,))
+
     history.add(sample)
     view.order = arranged(sample.queues, history, view)
     if not sys.stdout.isatty():
         output.rows((sample.queues[name]._asdict() for name in view.order), COLUMNS, as_json=False)
         return
+
     from rich.console import Console
 
     console = Console()
     pool_lines = sum(2 + pool.ranks + len(pool.handlers) for pool in sample.pools or ())
-    lines = 20 + len(view.order) + len(sample.clients or ()) + pool_lines
-    for line in draw(sample, history, view, console.width, lines).lines[:-1]:
+    height = 20 + len(view.order) + len(sample.clients or ()) + pool_lines
+    for line in draw(sample, history, view, console.width, height).lines[:-1]:
         if line.plain.strip():
             console.print(line, crop=True, no_wrap=True)
 
@@ -118,21 +120,23 @@ def _print_once(client: Client, view: View, interval_s: float) -> None:
 def _print_objects(client: Client, view: View, interval_s: float, once: bool) -> int:
     from .screen import arranged
 
-    ended = threading.Event()
-    signals = stop_by_signal(ended.set)
+    stop_event = threading.Event()
+    signals = stop_by_signal(stop_event.set)
     overview = client.overview()
     history = History(interval_s)
-    is_away = False
-    while not ended.wait(interval_s):
+    is_unreachable = False
+
+    while not stop_event.wait(interval_s):
         try:
             overview.refresh()
             sample = take_sample(client, overview, TABS)
         except PenstockError as error:
-            if not is_away and not ended.is_set():
+            if not is_unreachable and not stop_event.is_set():
                 output.note(f"{error.message}; waiting until a broker answers")
-            is_away = True
+            is_unreachable = True
             continue
-        is_away = False
+
+        is_unreachable = False
         history.add(sample)
         view.order = arranged(sample.queues, history, view)
         output.print_json(_object(sample, view))
@@ -165,6 +169,7 @@ def _show(client: Client, view: View, interval_s: float) -> int:
             if latest is not None and latest is not sample and not (view.held and sample is not None):
                 sample = latest
                 history.add(sample)
+
             width, height = terminal.size
             if sample is None:
                 terminal.show([words([sampler.trouble or "loading ..."], width)])
@@ -173,6 +178,7 @@ def _show(client: Client, view: View, interval_s: float) -> int:
                 picture = draw(sample, history, view, width, height, sampler.trouble)
                 view.scroll = picture.scroll
                 terminal.show(picture.lines)
+
             for key in terminal.wait(REDRAW_S):
                 view.press(key)
     return OK if terminal.ended_by is None else SIGNALLED + terminal.ended_by

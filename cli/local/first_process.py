@@ -18,16 +18,18 @@ def leave_process_one() -> None:
     """
     if sys.platform != "linux" or os.getpid() != 1:
         return
+
     signals = {signal.SIGCHLD, signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT}
     signals |= {signal.SIGUSR1, signal.SIGUSR2}
-    before = signal.pthread_sigmask(signal.SIG_BLOCK, signals)
+    old_mask = signal.pthread_sigmask(signal.SIG_BLOCK, signals)
     if not (child := os.fork()):
-        signal.pthread_sigmask(signal.SIG_SETMASK, before)
+        signal.pthread_sigmask(signal.SIG_SETMASK, old_mask)
         return
+
     while True:
-        if (sent := signal.sigwaitinfo(signals)).si_signo != signal.SIGCHLD and sent.si_code != SI_KERNEL:
-            os.kill(child, sent.si_signo)
-        while (ended := os.waitpid(-1, os.WNOHANG))[0]:
-            if ended[0] == child:
-                code = os.waitstatus_to_exitcode(ended[1])
+        if (info := signal.sigwaitinfo(signals)).si_signo != signal.SIGCHLD and info.si_code != SI_KERNEL:
+            os.kill(child, info.si_signo)
+        while (wait_result := os.waitpid(-1, os.WNOHANG))[0]:
+            if wait_result[0] == child:
+                code = os.waitstatus_to_exitcode(wait_result[1])
                 os._exit(code if code >= 0 else 128 - code)

@@ -21,16 +21,16 @@ from .port_checks import first_unreachable, is_own, listening
 CALLED_S: Final = 0.6  # The nodes of a cluster dial a missing node about three times within this time.
 
 
-def check_name(own: Address) -> None:
+def check_name(address: Address) -> None:
     """Raise an error if the first node's name does not lead to this host, or if other nodes are calling that name."""
-    with listening(own.client, accepts=False), listening(own.publish):
-        with listening(own.listen) as reached:
-            host = parse(own.client).host
-            if not is_own(host) and (first_unreachable([own.listen]) or not reached.wait(CALLED_S)):
+    with listening(address.client, accepts=False), listening(address.publish):
+        with listening(address.listen) as reached:
+            host = parse(address.client).host
+            if not is_own(host) and (first_unreachable([address.listen]) or not reached.wait(CALLED_S)):
                 example = f"--host {socket.gethostname()}"
                 hint = f"give the name or address by which the other hosts reach it, such as {example}"
                 raise InvalidArgument(f"--host is {host}, but that name does not lead to this host", hint)
-        with listening(own.listen, needs_greeting=True) as called:
+        with listening(address.listen, needs_greeting=True) as called:
             if called.wait(CALLED_S):
                 raise Refused(
                     "the nodes of an existing cluster are calling this host, so it does not start a second cluster",
@@ -40,31 +40,34 @@ def check_name(own: Address) -> None:
                 )
 
 
-def announce(config: Config, own: Address) -> None:
+def announce(config: Config, address: Address) -> None:
     """Tell the user what starting a cluster means for the data, the logins and the settings on this host."""
     data = Path(config.node.data)
     default = Config()
     if not (data / DATA).exists():
-        earlier = []
+        old_logins = []
         with suppress(InvalidArgument):  # Saving the new login will report a damaged file.
-            earlier = [name for name, it in contexts.load().tokens.items() if own.client in it.address.nodes]
+            old_logins = [
+                name for name, token in contexts.load().tokens.items() if address.client in token.address.nodes
+            ]
         output.note(f"This host starts a new cluster, with its data in {data.absolute()}.")
-        if earlier:
+        if old_logins:
             output.note(
-                f"warning: this host already was a node of another cluster, whose login {earlier[0]} is kept. If you "
-                "want that cluster, stop this command, and run it in the directory that has the old data"
+                f"warning: this host already was a node of another cluster, whose login {old_logins[0]} is kept. "
+                "If you want that cluster, stop this command, and run it in the directory that has the old data"
             )
     elif not (data / ADDRESS_FILE).exists():
         output.note(
             "The broker keeps its data, and has users from now on. Other Unix users must log in, running programs must "
             "be restarted, and the existing jobs belong to nobody."
         )
-    differs = {
+
+    is_changed = {
         "election_timeout": config.cluster.election_ms != default.cluster.election_ms,
         "heartbeat": config.cluster.heartbeat_ms != default.cluster.heartbeat_ms,
         "max_value": config.storage.max_value_bytes is not None,
         "[limits]": config.limits != default.limits,
         "[notify]": config.notify != default.notify,
     }
-    if names := ", ".join(filter(differs.get, differs)):
+    if names := ", ".join(filter(is_changed.get, is_changed)):
         output.note(f"Copy these settings into the daemon.toml of each other host: {names}.")

@@ -103,16 +103,16 @@ def _write(path: str, text: bytes) -> None:
         file.write(text)
 
 
-def _check(result: int, what: str) -> None:
+def _check(result: int, subject: str) -> None:
     if result != 0:
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), what)
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), subject)
 
 
-def _find_command(words: list[str]) -> tuple[list[str], dict[bytes, bytes]]:
+def _find_command(argv: list[str]) -> tuple[list[str], dict[bytes, bytes]]:
     """Return the command's words and variables, and remove the prefix PASSED from the names of the variables."""
     passed = {name.removeprefix(PASSED): value for name, value in os.environb.items() if name.startswith(PASSED)}
     name = passed.pop(b"", None)
-    return (words, {**os.environb}) if name is None else ([os.fsdecode(name), *words[1:]], passed)
+    return (argv, {**os.environb}) if name is None else ([os.fsdecode(name), *argv[1:]], passed)
 
 
 if __name__ == "__main__":

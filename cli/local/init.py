@@ -97,20 +97,21 @@ def init(
 def _write_units(directory: Path, is_copied: bool) -> None:
     from ...broker.config_file import load
 
-    folders = [path.parent for path in sorted(directory.glob(f"node-*/{EXAMPLE}"))] or [directory]
+    node_directories = [path.parent for path in sorted(directory.glob(f"node-*/{EXAMPLE}"))] or [directory]
     install_dir = INSTALL_DIR if is_copied else directory.absolute()
-    for folder in folders:
-        named = Path(load(folder / EXAMPLE).node.data)
-        if not named.is_absolute() and any((data := folder / named).glob("*")):
+    for node_directory in node_directories:
+        data_setting = Path(load(node_directory / EXAMPLE).node.data)
+        if not data_setting.is_absolute() and any((data := node_directory / data_setting).glob("*")):
             output.note(
                 f"warning: {data} has data, which this unit and the new {EXAMPLE} do not use. Move it to {DATA}, or "
                 f"set `data` in {EXAMPLE} back and run `penstock up --systemd` instead"
             )
-        output.note(f"wrote {write_unit(folder, install_dir)}")
-    owned = shlex.quote(str(install_dir))
+        output.note(f"wrote {write_unit(node_directory, install_dir)}")
+
+    quoted_directory = shlex.quote(str(install_dir))
     unit = shlex.quote(str(install_dir / UNIT_FILE))
     output.note(
-        f"To start it, run as root on its host: useradd --system penstock; chown -R penstock: {owned}; "
+        f"To start it, run as root on its host: useradd --system penstock; chown -R penstock: {quoted_directory}; "
         f"install -m 644 {unit} /etc/systemd/system/; systemctl enable --now penstock"
     )
 
@@ -129,21 +130,26 @@ def _init_node(options: Options, directory: Path, node: int, force: bool) -> Non
 def _init_cluster(options: Options, directory: Path, hosts: Sequence[str], force: bool) -> None:
     from ...broker.config_file import load
 
-    folders = {node: directory / f"node-{node}" for node in range(1, len(hosts) + 1)}
-    _check_free(folders.values(), force)
-    peers = {node: address_at(hosts[node - 1], node, key_in(folder)) for node, folder in folders.items()}
-    for node, folder in folders.items():
-        write(folder / EXAMPLE, cluster_configuration(node, peers))
+    node_directories = {node: directory / f"node-{node}" for node in range(1, len(hosts) + 1)}
+    _check_free(node_directories.values(), force)
+    peers = {
+        node: address_at(hosts[node - 1], node, key_in(node_directory))
+        for node, node_directory in node_directories.items()
+    }
+    for node, node_directory in node_directories.items():
+        write(node_directory / EXAMPLE, cluster_configuration(node, peers))
+
     rows = (
         {
-            "node": node, "host": hosts[node - 1], "folder": str(folder), "client": peers[node].client,
+            "node": node, "host": hosts[node - 1], "folder": str(node_directory), "client": peers[node].client,
             "public_key": peers[node].key,
         }
-        for node, folder in folders.items()
+        for node, node_directory in node_directories.items()
     )  # fmt: skip
     output.rows(rows, COLUMNS, options.json)
+
     output.note("Copy each directory to its host, and run in it: penstock serve")
-    if load(folders[1] / EXAMPLE).has_users:
+    if load(node_directories[1] / EXAMPLE).has_users:
         output.note(
             "Then `penstock address` in one of them says where to log in, as the user admin. The password is in "
             "admin.login in the data directory of the node that became primary first"
@@ -152,50 +158,60 @@ def _init_cluster(options: Options, directory: Path, hosts: Sequence[str], force
         output.note("The loss of either of two nodes stops both: use three")
 
 
-def _init_joining(options: Options, directory: Path, node: int | None, joined: Path, host: str, force: bool) -> None:
+def _init_joining(
+    options: Options, directory: Path, node: int | None, cluster_file: Path, host: str, force: bool
+) -> None:
     from ...broker.config import Config
     from ...broker.config_file import load
 
-    config = load(joined)
+    config = load(cluster_file)
     cluster = config.cluster
     peers = {peer.id: peer.address for peer in cluster.peers}
     if not all(address.key for address in peers.values()) or not peers:
-        raise InvalidArgument(f"{joined} lists no nodes with keys", "give the daemon.toml of a node of the cluster")
+        raise InvalidArgument(
+            f"{cluster_file} lists no nodes with keys", "give the daemon.toml of a node of the cluster"
+        )
     if node in peers:
         raise InvalidArgument(
-            f"{joined} lists node {node} already", "give another id with --node, because ids cannot be reused"
+            f"{cluster_file} lists node {node} already", "give another id with --node, because ids cannot be reused"
         )
+
     _check_free([directory], force)
-    new = node or max(peers) + 1
+    new_id = node or max(peers) + 1
     try:
-        present, free = ask(options, config)
-        # Combine the broker's current nodes with the nodes in the file that have yet to join (ids from `free` upwards).
-        # Any other node in the file has been removed from the cluster.
-        peers = {id: address for id, address in peers.items() if id >= free} | present
-        new = node or max(new, free)
+        current_peers, first_free_id = ask(options, config)
+        # Combine the broker's current nodes with the nodes in the file that have yet to join (ids from
+        # `first_free_id` upwards). Any other node in the file has been removed from the cluster.
+        peers = {id: address for id, address in peers.items() if id >= first_free_id} | current_peers
+        new_id = node or max(new_id, first_free_id)
     except PenstockError as error:
         output.note(
             f"the broker could not be asked for its current nodes: {error}. So the new node knows only the nodes in "
-            f"{joined}, "
+            f"{cluster_file}, "
             "and can join only if one of them still belongs to the cluster"
         )
-    if new in peers:
-        raise InvalidArgument(f"the cluster has a node {new} already", "leave out --node, or give a new id")
+
+    if new_id in peers:
+        raise InvalidArgument(f"the cluster has a node {new_id} already", "leave out --node, or give a new id")
     # If the broker has no users, listen for clients on loopback only. A public endpoint would turn on authentication
     # for this node alone.
-    peers[new] = address = address_at(host, new, key_in(directory), None if config.has_users else "127.0.0.1")
-    given = _shared_settings(config)
-    default = _shared_settings(Config())
+    peers[new_id] = address = address_at(host, new_id, key_in(directory), None if config.has_users else "127.0.0.1")
+
+    settings = _shared_settings(config)
+    defaults = _shared_settings(Config())
     changes = [
         (rf"(?m)^{'# ' * (key == 'max_value')}{key} = \S+", f"{key} = {text}")
-        for key, text in given.items()
-        if text != default[key]
+        for key, text in settings.items()
+        if text != defaults[key]
     ]
-    text = cluster_configuration(new, peers, (r"(?m)^join = false", "join = true "), *changes)
+    text = cluster_configuration(new_id, peers, (r"(?m)^join = false", "join = true "), *changes)
     write(directory / EXAMPLE, text)
-    add = f"penstock cluster add {new} --client {address.client} --listen {address.listen} --publish {address.publish}"
-    add += f" --public-key={shlex.quote(address.key)}"
-    output.one({"node": new, "folder": str(directory), "public_key": address.key, "add": add}, options.json)
+
+    add_command = (
+        f"penstock cluster add {new_id} --client {address.client} --listen {address.listen} --publish {address.publish}"
+    )
+    add_command += f" --public-key={shlex.quote(address.key)}"
+    output.one({"node": new_id, "folder": str(directory), "public_key": address.key, "add": add_command}, options.json)
     output.note(f"Copy the directory to {host}, and run in it: penstock serve. Then run the command `add`")
 
 
@@ -216,11 +232,11 @@ def _shared_settings(config: Config) -> dict[str, str]:
     }
 
 
-def _check_free(folders: Iterable[Path], force: bool) -> None:
+def _check_free(directories: Iterable[Path], force: bool) -> None:
     """Raise AlreadyExists if any directory has a daemon.toml, because an old file would not match the new ones."""
-    present = [str(folder / EXAMPLE) for folder in folders if (folder / EXAMPLE).exists()]
-    if present and not force:
-        raise AlreadyExists(f"there is already a {', '.join(present)}", "give another DIR, or --force to overwrite it")
+    existing = [str(directory / EXAMPLE) for directory in directories if (directory / EXAMPLE).exists()]
+    if existing and not force:
+        raise AlreadyExists(f"there is already a {', '.join(existing)}", "give another DIR, or --force to overwrite it")
 
 
 def parse_hosts(text: str, option: str = "--nodes", hosts_max: int = 9) -> list[str]:

@@ -52,15 +52,16 @@ def _read_hidden(prompt: str) -> Generator[str, None, None]:
     """Yield typed lines until an empty one. `getpass` would discard all but the first of several pasted lines."""
     import termios
 
-    before = termios.tcgetattr(sys.stdin)
-    silent = termios.tcgetattr(sys.stdin)
-    silent[3] &= ~termios.ECHO
-    termios.tcsetattr(sys.stdin, termios.TCSADRAIN, silent)
+    old_modes = termios.tcgetattr(sys.stdin)
+    silent_modes = termios.tcgetattr(sys.stdin)
+    silent_modes[3] &= ~termios.ECHO
+    termios.tcsetattr(sys.stdin, termios.TCSADRAIN, silent_modes)
+
     try:
         sys.stderr.write(prompt)
         sys.stderr.flush()
         yield sys.stdin.readline()  # This line may be empty, because an invitation is printed between empty lines.
         yield from iter(lambda: sys.stdin.readline().strip(), "")
     finally:
-        termios.tcsetattr(sys.stdin, termios.TCSAFLUSH, before)
+        termios.tcsetattr(sys.stdin, termios.TCSAFLUSH, old_modes)
         sys.stderr.write("\n")

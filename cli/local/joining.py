@@ -66,6 +66,7 @@ def set_up(
             "the invitation is a secret, and other users can see the arguments of a command",
             "give `--join -` and paste it when asked, or name a file that contains it",
         )
+
     name = parse_hosts(socket.gethostname() if host is None else host, "--host", 1)[0].strip("[]")
     data = Path(config.node.data)
     if config.cluster.is_generated:
@@ -77,6 +78,7 @@ def set_up(
             f"{data} has the data of another broker, so this host cannot join with it",
             "give a new directory with --data; `penstock export` and `penstock import` can move the data afterwards",
         )
+
     has_token = (data / HOST_TOKEN).exists()
     if has_token and join is None:
         raise Refused(f"{data} belongs to a host that has joined a cluster", "leave out --host, or give another --data")
@@ -99,28 +101,31 @@ def _set_up_first(
         if not key_file.exists() and key_file.name != KEY_FILE:  # The configuration names another file.
             key_file = Path(source or "").parent / config.security.key_file
         keys = (read_keys if key_file.exists() else make_keys)(key_file)
-        own = address_at(name, 1, keys.public)
-        text = _configuration(config.node.id, {config.node.id: own}, config.cluster.name)
+
+        address = address_at(name, 1, keys.public)
+        text = _configuration(config.node.id, {config.node.id: address}, config.cluster.name)
         config_file.with_cluster(config, config_file.parse(text, "--host"))  # Refuse unsuitable settings early.
         if invitation is None:
-            check_name(own)
-            announce(config, own)
-        elif _join_as_pool(invitation, keys, own, data, plan):
+            check_name(address)
+            announce(config, address)
+        elif _join_as_pool(invitation, keys, address, data, plan):
             return
         else:
-            text = _join(invitation, keys, own, data)
+            text = _join(invitation, keys, address, data)
+
         write_durably(data / CLUSTER_FILE, text.encode())
         (data / HOST_TOKEN).unlink(missing_ok=True)
 
 
-def _set_up_again(source: str | None, config: Config, name: str, is_named: bool, join: str | None) -> Config:
+def _set_up_again(source: str | None, config: Config, name: str, has_explicit_name: bool, join: str | None) -> Config:
     """Handle --host and --join on a host that is a node already."""
     data = Path(config.node.data)
-    known = host_of(config)
-    if name != known and (is_named or not is_own(known)):
-        if join is not None or (file_system_of(data).is_shared and not is_own(known)):
-            raise _refuse_name(data, known, name)
+    current_name = host_of(config)
+    if name != current_name and (has_explicit_name or not is_own(current_name)):
+        if join is not None or (file_system_of(data).is_shared and not is_own(current_name)):
+            raise _refuse_name(data, current_name, name)
         return _rename(source, config, name)
+
     if join is not None:
         token = node_token(data, key_path(config, source))
         hint = "to join another cluster, or to join again after a removal, move that directory away first"
@@ -134,41 +139,47 @@ def _rename(source: str | None, config: Config, name: str) -> Config:
     """Give the only node of a cluster a new name. The log decides whether it is alone, because no file lists all."""
     data = Path(config.node.data)
     node = config.node.id
-    known = host_of(config)
-    own = address_at(name, 1, read_keys(key_path(config, source)).public)
+    current_name = host_of(config)
+    new_address = address_at(name, 1, read_keys(key_path(config, source)).public)
+
     if config.cluster.join and not (data / DATA).exists():
-        raise _refuse_name(data, known, name)
+        raise _refuse_name(data, current_name, name)
     try:
-        check_name(own)
+        check_name(new_address)
     except Refused as error:  # Other nodes are calling, so this node is not alone.
-        raise _refuse_name(data, known, name) from error
+        raise _refuse_name(data, current_name, name) from error
+
     file = data / CLUSTER_FILE
-    old = next(peer.address for peer in config.cluster.peers if peer.id == node)
+    old_address = next(peer.address for peer in config.cluster.peers if peer.id == node)
     text = read_text(file)
-    for before, after in zip(old, own, strict=True):
-        text = text.replace(before, after)
-    others = tuple(it for it in config.node.listen if it != old.client)
+    for old_part, new_part in zip(old_address, new_address, strict=True):
+        text = text.replace(old_part, new_part)
+    other_endpoints = tuple(endpoint for endpoint in config.node.listen if endpoint != old_address.client)
     renamed = config_file.with_cluster(
-        replace(config, node=replace(config.node, listen=others)), config_file.parse(text, "--host")
+        replace(config, node=replace(config.node, listen=other_endpoints)), config_file.parse(text, "--host")
     )
+
     try:
         if (data / DATA).exists():
             force_new(renamed, only_if_alone=True)
     except StartError:
         raise
     except InvalidArgument as error:
-        raise _refuse_name(data, known, name) from error
+        raise _refuse_name(data, current_name, name) from error
+
     write_durably(file, text.encode())
-    rename_login(known, name, own.key)
-    output.note(f"The node keeps its data, and is now on {name}. Tokens and logins elsewhere still lead to {known}.")
+    rename_login(current_name, name, new_address.key)
+    output.note(
+        f"The node keeps its data, and is now on {name}. Tokens and logins elsewhere still lead to {current_name}."
+    )
     return renamed
 
 
-def _refuse_name(data: Path, known: str, name: str) -> Refused:
+def _refuse_name(data: Path, current_name: str, name: str) -> Refused:
     return Refused(
-        f"{data} belongs to the node on {known}, and not to {name}",
+        f"{data} belongs to the node on {current_name}, and not to {name}",
         "if the hosts share this directory, give each one a local --data. To rename a node that is not alone, run "
-        f"`penstock cluster remove {known} --yes` on another host, move this directory away, and use --join",
+        f"`penstock cluster remove {current_name} --yes` on another host, move this directory away, and use --join",
     )
 
 
@@ -177,13 +188,13 @@ def replace_lost_key(source: str | None, config: Config) -> Config:
     if not config.cluster.is_generated or (key_file := key_path(config, source)).exists():
         return config
     file = Path(config.node.data, CLUSTER_FILE)
-    old = next(peer.public_key for peer in config.cluster.peers if peer.id == config.node.id)
-    write_durably(file, read_text(file).replace(old, make_keys(key_file).public).encode())
+    old_key = next(peer.public_key for peer in config.cluster.peers if peer.id == config.node.id)
+    write_durably(file, read_text(file).replace(old_key, make_keys(key_file).public).encode())
     output.note(f"{key_file} was missing, so the node has a new key. Other hosts need new logins and tokens")
     return config_file.with_cluster(config, config_file.load(file))
 
 
-def _configuration(node: int, peers: dict[int, Address], name: str, *more: str) -> str:
+def _configuration(node: int, peers: dict[int, Address], name: str, *extra_lines: str) -> str:
     lines = [GENERATED, "[node]", f"id = {node}"]
     lines += [
         "[security]",
@@ -192,7 +203,7 @@ def _configuration(node: int, peers: dict[int, Address], name: str, *more: str) 
         "[cluster]",
         f"name = {json.dumps(name, ensure_ascii=False)}",
     ]
-    return "\n".join([*lines, *more, *peer_tables(peers.items()), ""])
+    return "\n".join([*lines, *extra_lines, *peer_tables(peers.items()), ""])
 
 
 def _joined_configuration(client: Client, node: int) -> str:
@@ -203,51 +214,68 @@ def _joined_configuration(client: Client, node: int) -> str:
 
 def _addresses(info: ClusterInfo) -> dict[int, Address]:
     return {
-        it.node: Address(it.endpoint or "", it.listen or "", it.publish or "", it.public_key or "")
-        for it in info.members
+        member.node: Address(member.endpoint or "", member.listen or "", member.publish or "", member.public_key or "")
+        for member in info.members
     }
 
 
-def _join_as_pool(invitation: Token, keys: KeyPair, own: Address, data: Path, plan: PoolPlan | None) -> bool:
+def _join_as_pool(invitation: Token, keys: KeyPair, address: Address, data: Path, plan: PoolPlan | None) -> bool:
     """Store a token for a pool and return True, unless this host can become a node."""
     with _connect(invitation, keys) as client:
-        who = client.whoami()
-        is_admin = who.kind == NODE or (ADMIN in who.grants and (who.scope is None or ADMIN in who.scope))
-        if is_admin and _has_place(client.cluster(), own):
+        identity = client.whoami()
+        is_admin = identity.kind == NODE or (
+            ADMIN in identity.grants and (identity.scope is None or ADMIN in identity.scope)
+        )
+        if is_admin and _has_place(client.cluster(), address):
             return False
         if plan is None:
-            why = "the cluster already has three nodes" if is_admin else "only an admin's token can add a node"
-            raise Refused(why, "to run a pool on this host, use `penstock up --tasks MODULE --join -`")
+            reason = "the cluster already has three nodes" if is_admin else "only an admin's token can add a node"
+            raise Refused(reason, "to run a pool on this host, use `penstock up --tasks MODULE --join -`")
         if is_admin:
-            pool_host.trade_invitation(client, parse(own.client).host, plan, data)
+            pool_host.trade_invitation(client, parse(address.client).host, plan, data)
         else:
             pool_host.keep_token(client, invitation, plan, data)
     return True
 
 
-def _join(invitation: Token, keys: KeyPair, own: Address, data: Path) -> str:
+def _join(invitation: Token, keys: KeyPair, node_address: Address, data: Path) -> str:
     """Become a learner that the primary can reach, and return the contents of CLUSTER_FILE."""
-    host = parse(own.client).host
-    with listening(own.client, accepts=False), listening(own.listen) as first, listening(own.publish) as second:
+    host = parse(node_address.client).host
+    with (
+        listening(node_address.client, accepts=False),
+        listening(node_address.listen) as listen_reached,
+        listening(node_address.publish) as publish_reached,
+    ):
         with _connect(invitation, keys) as client:
-            node = _add(client, own)
-            address = published_address(client._connection)
-        others = address._replace(nodes={at: key for at, key in address.nodes.items() if key != keys.public})
-        with connect_with(Token(others, keys.secret), CONNECT_S) as client:
-            if first.wait(DIAL_S) and second.wait(DIAL_S):
+            node = _add(client, node_address)
+            cluster_address = published_address(client._connection)
+
+        peers_address = cluster_address._replace(
+            nodes={endpoint: key for endpoint, key in cluster_address.nodes.items() if key != keys.public}
+        )
+        with connect_with(Token(peers_address, keys.secret), CONNECT_S) as client:
+            if listen_reached.wait(DIAL_S) and publish_reached.wait(DIAL_S):
                 save_login(client, node, host, is_new=True)
-                if earlier := pool_host.find_own_token(client, data):
-                    client.users.revoke_token(earlier, POOL_USER)
+                if old_token := pool_host.find_own_token(client, data):
+                    client.users.revoke_token(old_token, POOL_USER)
                 write_durably(data / ADDRESS_FILE, f"{published_address(client._connection)}\n".encode())
                 return _joined_configuration(client, node)
-            why = next((f" ({it.refusal})" for it in client.cluster().members if it.node == node and it.refusal), "")
+
+            refusal = next(
+                (
+                    f" ({member.refusal})"
+                    for member in client.cluster().members
+                    if member.node == node and member.refusal
+                ),
+                "",
+            )
             hint = f"{PORTS}. Repeat the command, if necessary with --host and another name or address of this host"
             try:
                 client.cluster_remove(node)
             except PenstockError as error:
                 hint += f". Node {node} may still be listed as a learner: {error.message}"
-        port = parse(own.publish if first.is_set() else own.listen).port
-        raise Refused(f"the cluster cannot reach port {port} of {host}{why}", hint)
+        port = parse(node_address.publish if listen_reached.is_set() else node_address.listen).port
+        raise Refused(f"the cluster cannot reach port {port} of {host}{refusal}", hint)
 
 
 def _connect(invitation: Token, keys: KeyPair) -> Client:
@@ -268,22 +296,31 @@ def _connect(invitation: Token, keys: KeyPair) -> Client:
             ) from error
 
 
-def _add(client: Client, own: Address) -> int:
+def _add(client: Client, address: Address) -> int:
     """Add this node as a learner unless it is one, and return its id."""
     deadline_s = time.monotonic() + CONNECT_S
     while True:
         info = client.cluster()
-        for it in info.members:
-            if (it.endpoint, it.public_key, it.voter) == (own.client, own.key, False):
-                return it.node
-        if not _has_place(info, own):
+        for member in info.members:
+            if (member.endpoint, member.public_key, member.voter) == (address.client, address.key, False):
+                return member.node
+
+        if not _has_place(info, address):
             raise Refused("the cluster already has three nodes", "repeat this command with `up`, to run only a pool")
-        voters = (at for it in info.members if it.voter for at in (it.endpoint, it.listen, it.publish))
-        if problem := first_unreachable(voters):
+        voter_endpoints = (
+            endpoint
+            for member in info.members
+            if member.voter
+            for endpoint in (member.endpoint, member.listen, member.publish)
+        )
+        if problem := first_unreachable(voter_endpoints):
             raise Refused(problem, PORTS)
+
         node = info.free_id or 0
         try:
-            client.cluster_add(node, client=own.client, listen=own.listen, publish=own.publish, public_key=own.key)
+            client.cluster_add(
+                node, client=address.client, listen=address.listen, publish=address.publish, public_key=address.key
+            )
             return node
         except InvalidArgument:  # Another host may be joining at the same time.
             if time.monotonic() > deadline_s:
@@ -291,30 +328,32 @@ def _add(client: Client, own: Address) -> int:
         time.sleep(POLL_S)
 
 
-def _has_place(info: ClusterInfo, own: Address) -> bool:
+def _has_place(info: ClusterInfo, address: Address) -> bool:
     """Return whether this host can be a node, or is a learner already. Raises Refused if the user has to decide."""
     if info.protocol > PROTOCOL:
         raise Refused("the cluster runs a newer version of Penstock", "upgrade this host first")
     if not all(map(all, _addresses(info).values())):
         raise Refused("the invitation is for a broker that runs alone", "start that broker with --host and its name")
-    for it in info.members:
-        if (it.endpoint, it.public_key, it.voter) == (own.client, own.key, False):
+
+    for member in info.members:
+        if (member.endpoint, member.public_key, member.voter) == (address.client, address.key, False):
             return True
-        if it.endpoint == own.client or it.public_key == own.key:
+        if member.endpoint == address.client or member.public_key == address.key:
             raise Refused(
-                f"node {it.node} at {it.endpoint} already has this host's name or key",
-                f"if that node is gone or has lost its data, run `penstock cluster remove {it.node} --yes` on another "
-                "host, and repeat this command. Otherwise give this host its own --host and directory",
+                f"node {member.node} at {member.endpoint} already has this host's name or key",
+                f"if that node is gone or has lost its data, run `penstock cluster remove {member.node} --yes` on "
+                "another host, and repeat this command. Otherwise give this host its own --host and directory",
             )
+
     if len(info.members) < NODES:
         return True
-    silent = [it for it in info.members if not info.answers(it)]
-    if silent:  # A learner whose port is open only waits for the other learner.
-        it = next((it for it in silent if first_unreachable([it.endpoint])), silent[0])
-        host = parse(it.endpoint or "").host
-        state = "does not answer" if it.voter else "has not finished joining"
+    silent_members = [member for member in info.members if not info.answers(member)]
+    if silent_members:  # A learner whose port is open only waits for the other learner.
+        member = next((member for member in silent_members if first_unreachable([member.endpoint])), silent_members[0])
+        host = parse(member.endpoint or "").host
+        state = "does not answer" if member.voter else "has not finished joining"
         raise Refused(
-            f"the cluster already has three nodes, but node {it.node} on {host} {state}",
+            f"the cluster already has three nodes, but node {member.node} on {host} {state}",
             f"to take its place, run `penstock cluster remove {host} --yes` on a node's host, and repeat this "
             "command. To run only a pool here, repeat it when that node is back, or join with a limited token",
         )
@@ -329,17 +368,18 @@ def wait_for_third(source: str | None, config: Config) -> Config:
     """
     data = Path(config.node.data)
     node = config.node.id
-    told = ""
+    logged_reason = ""
     token = node_token(data, key_path(config, source))
     assert token is not None
-    own = next(peer.client for peer in config.cluster.peers if peer.id == node)
-    with FolderLock(data), listening(own):
+    client_endpoint = next(peer.client for peer in config.cluster.peers if peer.id == node)
+
+    with FolderLock(data), listening(client_endpoint):
         while True:
             try:
                 with connect_with(token, CONNECT_S) as client:
                     while reason := _reason_to_wait(client.cluster(), node):
-                        if reason != told:
-                            log.warning("%s. Until then, the data is only on the first host", told := reason)
+                        if reason != logged_reason:
+                            log.warning("%s. Until then, the data is only on the first host", logged_reason := reason)
                         time.sleep(POLL_S)
                     write_durably(data / CLUSTER_FILE, _joined_configuration(client, node).encode())
                     return config_file.with_cluster(config, config_file.load(data / CLUSTER_FILE))
@@ -351,10 +391,10 @@ def wait_for_third(source: str | None, config: Config) -> Config:
 
 
 def _reason_to_wait(info: ClusterInfo, node: int) -> str:
-    if sum(it.voter for it in info.members) >= NODES - 1:
+    if sum(member.voter for member in info.members) >= NODES - 1:
         return ""
-    other = next((it for it in info.members if not it.voter and it.node != node), None)
-    if other is None:
+    other_learner = next((member for member in info.members if not member.voter and member.node != node), None)
+    if other_learner is None:
         return "this node waits for a third host"
-    problem = first_unreachable([other.endpoint])
-    return problem and f"this node waits until node {other.node} has finished joining: {problem}"
+    problem = first_unreachable([other_learner.endpoint])
+    return problem and f"this node waits until node {other_learner.node} has finished joining: {problem}"

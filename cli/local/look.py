@@ -26,31 +26,33 @@ FOLLOW_S: Final = 0.5
 LOGINS: Final = ("PENSTOCK_TOKEN", "PENSTOCK_TOKEN_FILE", "PENSTOCK_CONTEXT", "PENSTOCK_USER")
 
 
-def run_in(broker: Shown, command: Sequence[str], folder: Path) -> int:
+def run_in(broker: Shown, command: Sequence[str], directory: Path) -> int:
     """Run `command` with PENSTOCK_ENDPOINT set to the backup's broker, and return its exit code."""
     environment = {name: value for name, value in os.environ.items() if name not in LOGINS}
-    environment[LOOKED_AT] = str(folder.absolute())
-    before = signal.signal(signal.SIGINT, lambda number, frame: None)  # Leave Ctrl-C to the child process.
+    environment[LOOKED_AT] = str(directory.absolute())
+
+    old_sigint = signal.signal(signal.SIGINT, lambda number, frame: None)  # Leave Ctrl-C to the child process.
     child = subprocess.Popen(command, env=environment | {"PENSTOCK_ENDPOINT": broker.endpoint})
-    at_term = signal.signal(signal.SIGTERM, lambda number, frame: child.terminate())  # A copy must not stay behind.
+    old_sigterm = signal.signal(signal.SIGTERM, lambda number, frame: child.terminate())  # A copy must not stay behind.
+
     try:
         return child.wait()
     finally:
         if child.poll() is None:
             child.terminate()
             child.wait()
-        signal.signal(signal.SIGINT, before)
-        signal.signal(signal.SIGTERM, at_term)
+        signal.signal(signal.SIGINT, old_sigint)
+        signal.signal(signal.SIGTERM, old_sigterm)
 
 
 @contextmanager
 def followed_study(study: Path) -> Iterator[Shown]:
-    """Like `shown_study`, but if the program ends in the meantime, the endpoint leads to what it has left."""
+    """Like `shown_study`, but if the program ends in the meantime, the endpoint switches to its stored study."""
     with TemporaryDirectory(prefix="penstock-look-") as directory, ExitStack() as source:
         link = Path(directory, "socket")
-        is_over = threading.Event()
+        stop_event = threading.Event()
 
-        def show() -> Shown:
+        def open_study() -> Shown:
             broker = source.enter_context(shown_study(study))
             link.unlink(missing_ok=True)
             link.symlink_to(broker.endpoint.removeprefix("ipc://"))
@@ -59,12 +61,12 @@ def followed_study(study: Path) -> Iterator[Shown]:
             return broker
 
         def follow(broker: Shown, user: tuple[str, str] | None) -> None:
-            while broker.moment is None and not is_over.wait(FOLLOW_S):
+            while broker.moment is None and not stop_event.wait(FOLLOW_S):
                 if user != user_of(study):
                     source.close()
                     try:
                         user = user_of(study)
-                        broker = show()
+                        broker = open_study()
                     except PenstockError as error:
                         output.note(f"the script has ended, and its study cannot be shown: {error}")
                         return
@@ -72,12 +74,12 @@ def followed_study(study: Path) -> Iterator[Shown]:
                         output.note("the script has ended: this shows what it has left, and no later changes")
 
         user = user_of(study)
-        first = show()
-        (thread := threading.Thread(target=follow, args=(first, user), name="penstock look")).start()
+        first_broker = open_study()
+        (thread := threading.Thread(target=follow, args=(first_broker, user), name="penstock look")).start()
         try:
-            yield first._replace(endpoint=f"ipc://{link}")
+            yield first_broker._replace(endpoint=f"ipc://{link}")
         finally:
-            is_over.set()
+            stop_event.set()
             thread.join()
 
 

@@ -56,50 +56,55 @@ class MemberCare:
         threading.Thread(target=self._run, name="penstock-members", daemon=True).start()
 
     def _run(self) -> None:
-        seen = None
+        handled_token = None
         quiet_until_s = time.monotonic() + CONNECT_S
         while True:
             time.sleep(LOOK_S if self.has_greeted.is_set() else LOOK_S / 10)
             token = None
             try:
                 token = node_token(self._data, self._key_file)
-                if token is not None and token != seen:
+                if token is not None and token != handled_token:
                     with connect_with(token, 2 * LOOK_S) as client:
                         self._look(client)
-                    seen = token
+                    handled_token = token
             except (PenstockError, OSError) as error:
                 is_early = isinstance(error, Unauthenticated) and time.monotonic() < quiet_until_s
                 if not (is_early or getattr(error, "retryable", False)):
                     log.warning("the login and the invitation of this node cannot be updated: %s", error)
-                    seen = token
+                    handled_token = token
                     self.has_greeted.set()
 
     def _look(self, client: Client) -> None:
         members = client.cluster().members
         node = self._config.node.id
         save_login(client, node, host_of(self._config), self._is_founding)
+
         admins = _list_admins(client)
         tokens = [token for token in client.users.tokens() if token.user in admins]
         names = {token.name for token in tokens}
-        is_complete = sum(it.voter for it in members) >= NODES
+
+        is_complete = sum(member.voter for member in members) >= NODES
         if is_complete and not self._is_complete:
             for token in tokens:
                 if re.fullmatch(rf"{INVITATION}(-\d+)?", token.name):
                     _revoke(client, token.name, token.user)
             (self._data / INVITATION).unlink(missing_ok=True)
             log.info("the cluster has three voting nodes")
-            others = [it for it in members if it.connected and it.node != node]
-            if problem := first_unreachable(at for it in others for at in (it.endpoint, it.listen, it.publish)):
+            other_members = [member for member in members if member.connected and member.node != node]
+            if problem := first_unreachable(
+                endpoint for member in other_members for endpoint in (member.endpoint, member.listen, member.publish)
+            ):
                 log.warning("%s, so the cluster may not survive a failure", problem)
         elif self._is_founding:
             self._invite(client)
         elif (
             len(members) < NODES
-            and any(it.voter for it in members if it.node == node)
+            and any(member.voter for member in members if member.node == node)
             and not self.has_greeted.is_set()
         ):
-            free = next(name for number in count(2) if (name := f"{INVITATION}-{number}") not in names)
-            output.note(f"If you need another invitation for --join, run: penstock token add {free} --ttl 1h")
+            free_name = next(name for number in count(2) if (name := f"{INVITATION}-{number}") not in names)
+            output.note(f"If you need another invitation for --join, run: penstock token add {free_name} --ttl 1h")
+
         # These are set last, so that all steps are repeated if a request has failed.
         self._is_complete = is_complete
         self._is_founding = False
@@ -122,23 +127,35 @@ def save_login(client: Client, node: int, host: str, is_new: bool) -> None:
     name = _name_login(host)
     address = published_address(client._connection)
     try:
-        with contexts.changing() as known:
-            second = _name_login(f"{address.realm[:6]}-{host}")
-            if second in known.tokens or (name in known.tokens and known.tokens[name].address.realm != address.realm):
-                name = second  # The usual name belongs to an earlier cluster, whose login is never overwritten.
-            token = known.tokens.get(name)
+        with contexts.changing() as logins:
+            realm_name = _name_login(f"{address.realm[:6]}-{host}")
+            if realm_name in logins.tokens or (
+                name in logins.tokens and logins.tokens[name].address.realm != address.realm
+            ):
+                name = realm_name  # The usual name belongs to an earlier cluster, whose login is never overwritten.
+
+            token = logins.tokens.get(name)
             if is_new or token is None:
                 token = _new_token(client, LOGIN.format(node))
-            current = known.tokens.get(known.current, token).address
+
+            current_address = logins.tokens.get(logins.current, token).address
             # A login of another broker leads nowhere while this cluster has the addresses of all its nodes.
-            if not known.current or (current.realm != address.realm and current.nodes.keys() <= address.nodes.keys()):
-                known.current = name
-            known.tokens[name] = token
-            same = {other: it for other, it in known.tokens.items() if it.address.realm == address.realm}
-            known.tokens |= {other: it._replace(address=address) for other, it in same.items()}
-            if is_new and known.tokens.get(known.current, token).address.realm != address.realm:
+            if not logins.current or (
+                current_address.realm != address.realm and current_address.nodes.keys() <= address.nodes.keys()
+            ):
+                logins.current = name
+
+            logins.tokens[name] = token
+            cluster_logins = {
+                login_name: login for login_name, login in logins.tokens.items() if login.address.realm == address.realm
+            }
+            logins.tokens |= {
+                login_name: login._replace(address=address) for login_name, login in cluster_logins.items()
+            }
+            if is_new and logins.tokens.get(logins.current, token).address.realm != address.realm:
                 output.note(f"You are logged in to another broker. To use this one, run: penstock context use {name}")
-        if (elsewhere := os.environ.get("PENSTOCK_ENDPOINT")) and is_new and elsewhere not in address.nodes:
+
+        if (env_endpoint := os.environ.get("PENSTOCK_ENDPOINT")) and is_new and env_endpoint not in address.nodes:
             output.note("Your commands follow PENSTOCK_ENDPOINT. To use this cluster, run: unset PENSTOCK_ENDPOINT")
     except (OSError, InvalidArgument) as error:  # For example, the account of a service has no home directory.
         log.warning("no login was saved, so use `penstock login`: %s", error)
@@ -146,12 +163,16 @@ def save_login(client: Client, node: int, host: str, is_new: bool) -> None:
 
 def rename_login(old_host: str, host: str, public_key: str) -> None:
     """Move the login of a node whose host gets a new name, so that `save_login` replaces it."""
-    old = _name_login(old_host)
-    new = _name_login(host)
-    with suppress(OSError, InvalidArgument), contexts.changing() as known:  # `save_login` reports these errors.
-        if old in known.tokens and new not in known.tokens and public_key in known.tokens[old].address.nodes.values():
-            known.tokens[new] = known.tokens.pop(old)
-            known.current = new if known.current == old else known.current
+    old_name = _name_login(old_host)
+    new_name = _name_login(host)
+    with suppress(OSError, InvalidArgument), contexts.changing() as logins:  # `save_login` reports these errors.
+        if (
+            old_name in logins.tokens
+            and new_name not in logins.tokens
+            and public_key in logins.tokens[old_name].address.nodes.values()
+        ):
+            logins.tokens[new_name] = logins.tokens.pop(old_name)
+            logins.current = new_name if logins.current == old_name else logins.current
 
 
 def _name_login(host: str) -> str:

@@ -28,16 +28,19 @@ FIRST_PORT: Final = 7470  # The first port of node 1. Each further node starts P
 PORT_STEP: Final = 10
 
 
-def address_at(host: str, node: int, public_key: str, for_clients: str | None = None) -> Address:
+def address_at(host: str, node: int, public_key: str, client_host: str | None = None) -> Address:
     """Return a node's endpoints. Every node gets different ports, so several nodes can share a host.
 
-    `for_clients` is the host on which the node listens for clients, if it differs from `host`.
+    `client_host` is the host on which the node listens for clients, if it differs from `host`.
     """
     port = FIRST_PORT + PORT_STEP * (node - 1)
-    where = f"[{host}]" if ":" in host and not host.startswith("[") else host
+    url_host = f"[{host}]" if ":" in host and not host.startswith("[") else host
     return Address(
-        f"tcp://{for_clients or where}:{port}", f"tcp://{where}:{port + 1}", f"tcp://{where}:{port + 2}", public_key
-    )  # fmt: skip
+        f"tcp://{client_host or url_host}:{port}",
+        f"tcp://{url_host}:{port + 1}",
+        f"tcp://{url_host}:{port + 2}",
+        public_key,
+    )
 
 
 def configuration(node: int, public_key: str) -> str:
@@ -83,12 +86,12 @@ def _replaced(*changes: tuple[str, str]) -> str:
     return text
 
 
-def key_in(folder: Path) -> str:
-    """Return the public key of the node in `folder`, creating the directory and the key pair if needed."""
+def key_in(directory: Path) -> str:
+    """Return the public key of the node in `directory`, creating the directory and the key pair if needed."""
     from ...common.sockets.curve import make_keys, read_keys  # Imported late to keep startup fast.
 
-    folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-    key_file = folder / KEY_FILE
+    directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+    key_file = directory / KEY_FILE
     if not key_file.exists():
         return make_keys(key_file).public
     output.note(f"{key_file} exists and is kept")
@@ -105,13 +108,15 @@ def node_token(data: Path, key_file: Path) -> Token | None:
 
     if not (data / ADDRESS_FILE).exists():
         return None
+
     address = Address.parse((data / ADDRESS_FILE).read_text())
     keys = read_keys(key_file)
+
     # Prefer the local endpoint. The advertised name may resolve only on other machines, or belong to a router.
     with contextlib.suppress(FileNotFoundError):  # The broker has not started yet.
-        here = (data / ENDPOINT_FILE).read_text().split()[0]
-        others = {endpoint: key for endpoint, key in address.nodes.items() if key != keys.public}
-        address = address._replace(nodes={here: keys.public} | others)
+        local_endpoint = (data / ENDPOINT_FILE).read_text().split()[0]
+        other_nodes = {endpoint: key for endpoint, key in address.nodes.items() if key != keys.public}
+        address = address._replace(nodes={local_endpoint: keys.public} | other_nodes)
     return Token(address, keys.secret)
 
 

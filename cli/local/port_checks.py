@@ -21,9 +21,9 @@ def listening(endpoint: str, accepts: bool = True, needs_greeting: bool = False)
 
     With `needs_greeting`, only connections from ZeroMQ count, and those of port scanners and monitors do not.
     """
-    place = parse(endpoint)
+    address = parse(endpoint)
     reached = threading.Event()
-    is_ipv6 = socket.has_dualstack_ipv6() if place.is_name else ":" in place.host
+    is_ipv6 = socket.has_dualstack_ipv6() if address.is_name else ":" in address.host
 
     def accept() -> None:
         with suppress(OSError):  # The block has ended.
@@ -38,12 +38,14 @@ def listening(endpoint: str, accepts: bool = True, needs_greeting: bool = False)
         if is_ipv6:
             listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
         try:
-            listener.bind(("" if place.is_name else place.host, int(place.port)))
+            listener.bind(("" if address.is_name else address.host, int(address.port)))
         except OSError as error:
             raise CannotListen(f"cannot listen on {endpoint}: {error.strerror}", HINTS.get(error.errno, "")) from error
+
         if not accepts:
             yield reached
             return
+
         listener.listen()
         thread = threading.Thread(target=accept, daemon=True)
         thread.start()
@@ -56,13 +58,14 @@ def listening(endpoint: str, accepts: bool = True, needs_greeting: bool = False)
 
 def first_unreachable(endpoints: Iterable[str | None]) -> str:
     """Return a sentence about the first TCP endpoint that accepts no connection, or "" if all of them do."""
-    for place in map(parse, filter(None, endpoints)):
+    for address in map(parse, filter(None, endpoints)):
         try:
-            if not place.path:
-                socket.create_connection((place.host, int(place.port)), CONNECT_S).close()
+            if not address.path:
+                socket.create_connection((address.host, int(address.port)), CONNECT_S).close()
         except (OSError, UnicodeError) as error:
             return (
-                f"this host cannot reach port {place.port} of {place.host} ({getattr(error, 'strerror', 0) or error})"
+                f"this host cannot reach port {address.port} of {address.host} "
+                f"({getattr(error, 'strerror', 0) or error})"
             )
     return ""
 

@@ -37,17 +37,25 @@ def ask(options: Options, config: Config) -> PresentNodes:
             raise InvalidArgument("you are not logged in", "log in first: penstock login ADDRESS")
         if not config.has_users:
             options = replace(options, endpoint=tuple(peer.client for peer in config.cluster.peers))
+
     with options.connect() as client:
         info = client.cluster()
-    listed = {peer.id: peer.public_key for peer in config.cluster.peers}
+
+    configured_keys = {peer.id: peer.public_key for peer in config.cluster.peers}
     # If the nodes got their keys after the cluster was created, the keys may be only in the configuration.
     addresses = {
-        it.node: Address(it.endpoint or "", it.listen or "", it.publish or "", it.public_key or listed.get(it.node, ""))
-        for it in info.members
+        member.node: Address(
+            member.endpoint or "",
+            member.listen or "",
+            member.publish or "",
+            member.public_key or configured_keys.get(member.node, ""),
+        )
+        for member in info.members
     }
+
     if info.free_id is None or not all(map(all, addresses.values())):
         raise PenstockError("its primary does not report the addresses and keys of all nodes")
-    if {*listed.values()}.isdisjoint(address.key for address in addresses.values()):
+    if {*configured_keys.values()}.isdisjoint(address.key for address in addresses.values()):
         nodes = ", ".join(map(str, addresses))
         raise InvalidArgument(
             f"it has the nodes {nodes}, and none of them is listed", "give the daemon.toml of one of these nodes"

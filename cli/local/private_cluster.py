@@ -74,6 +74,7 @@ class PrivateCluster(Started):
             if self._curve:
                 shutil.copy(self._folder(instead_of) / KEY_FILE, self._folder(node) / KEY_FILE)
                 self.keys[node] = self.keys[instead_of]
+
         self.nodes[node] = self._daemon(node, peers, join=True)
         self.nodes[node].start()
         return peers[node]
@@ -94,8 +95,8 @@ class PrivateCluster(Started):
             return None
         try:
             token = node_token(daemon.data, daemon.folder / KEY_FILE)
-            text = None if token is None else str(token)  # If the broker has users, this query needs a key.
-            with connect(daemon.listen, token=text, read_only=True, retry_for=LOOK_S) as client:
+            token_text = None if token is None else str(token)  # If the broker has users, this query needs a key.
+            with connect(daemon.listen, token=token_text, read_only=True, retry_for=LOOK_S) as client:
                 return client.cluster()
         except PenstockError:
             return None  # The node is starting or stopping.
@@ -106,25 +107,26 @@ class PrivateCluster(Started):
         # A former primary may not know yet that another node was elected: the highest term counts.
         return max(infos, key=lambda info: info.term).node if infos else None
 
-    def settle(self, patience_s: float = START_S, lag_max: int = 1000) -> int:
+    def settle(self, timeout_s: float = START_S, lag_max: int = 1000) -> int:
         """Wait until all running nodes follow one primary and lag by at most `lag_max` entries. Return the primary."""
-        found = 0
+        primary = 0
 
-        def settled() -> bool:
-            nonlocal found
-            found = self.primary() or 0
-            info = self.info(found) if found else None
+        def is_settled() -> bool:
+            nonlocal primary
+            primary = self.primary() or 0
+            info = self.info(primary) if primary else None
             if info is None:
                 return False
-            rows = {member.node: member for member in info.members}
-            running = [node for node, daemon in self.nodes.items() if daemon.running and node in rows]
+            members = {member.node: member for member in info.members}
+            running = [node for node, daemon in self.nodes.items() if daemon.running and node in members]
             # `match` is the last log entry that a node has. It is 0 until the primary has found that out.
             return all(
-                rows[node].connected and rows[node].match and (rows[node].lag or 0) <= lag_max for node in running
+                members[node].connected and members[node].match and (members[node].lag or 0) <= lag_max
+                for node in running
             )
 
-        wait_until(settled, f"the nodes in {self.folder} did not agree on a primary", patience_s)
-        return found
+        wait_until(is_settled, f"the nodes in {self.folder} did not agree on a primary", timeout_s)
+        return primary
 
     def close(self) -> None:
         with ExitStack() as stack:
@@ -139,16 +141,17 @@ class PrivateCluster(Started):
         file = self._folder(1) / "daemon.toml"
         if not file.exists():
             return {}
+
         peers = tomllib.loads(file.read_text(encoding="utf-8")).get("cluster", {}).get("peer", ())
-        found = {peer["id"]: (peer["client"], peer["listen"], peer["publish"]) for peer in peers}
+        addresses = {peer["id"]: (peer["client"], peer["listen"], peer["publish"]) for peer in peers}
         try:
-            for endpoint in chain.from_iterable(found.values()):
+            for endpoint in chain.from_iterable(addresses.values()):
                 self._ports.reserve(endpoint)
         except AlreadyExists as error:
             self._ports.close()
             hint = "if another program is already using this data, stop it, or take another directory"
             raise AlreadyExists(f"{error.message}, where {self.folder} has a node", hint) from error
-        return found
+        return addresses
 
     def _new_address(self, node: int) -> Address:
         reserve = self._ports.endpoint if self._own else self._ports.lasting_endpoint
@@ -180,10 +183,10 @@ def configuration(node: int, peers: dict[int, Address], join: bool = False, keys
     return "\n".join([*lines, ""])
 
 
-def wait_until(condition: Callable[[], object], otherwise: str, patience_s: float = CONNECT_S) -> None:
-    """Wait until `condition` is true. After `patience_s` seconds, raise Timeout with the message `otherwise`."""
-    deadline = time.monotonic() + patience_s
+def wait_until(condition: Callable[[], object], message: str, timeout_s: float = CONNECT_S) -> None:
+    """Wait until `condition` is true. After `timeout_s` seconds, raise Timeout with the message `message`."""
+    deadline = time.monotonic() + timeout_s
     while not condition():
         if time.monotonic() > deadline:
-            raise Timeout(f"{otherwise} within {patience_s:g} s")
+            raise Timeout(f"{message} within {timeout_s:g} s")
         time.sleep(POLL_S)

@@ -79,23 +79,25 @@ class PrivateDaemon(Started):
         """Start the process without waiting."""
         self.folder.mkdir(parents=True, exist_ok=True)
         (self.data / ENDPOINT_FILE).unlink(missing_ok=True)
+
         config = self.folder / "daemon.toml"
         # Rewrite the file only if it has changed, because a power loss soon after a write can leave it empty.
         if not config.exists() or config.read_text(encoding="utf-8") != self._settings:
             config.write_text(self._settings, encoding="utf-8")
+
         with self.log.open("ab") as log:
             arguments = ["serve", "--config", str(config), "--data", str(self.data), "--listen", self.listen]
             self._process = spawn(arguments, log, self.program, {"NOTIFY_SOCKET": ""})
         return self._process
 
-    def wait(self, patience_s: float = START_S) -> int:
-        """Wait for the broker to exit on its own and return its exit code. Raise Timeout after `patience_s` seconds."""
+    def wait(self, timeout_s: float = START_S) -> int:
+        """Wait for the broker to exit on its own and return its exit code. Raise Timeout after `timeout_s` seconds."""
         if self._process is None:
             raise Refused("the private broker is not running")
         try:
-            return self._process.wait(patience_s)
+            return self._process.wait(timeout_s)
         except subprocess.TimeoutExpired as error:
-            raise Timeout(f"the broker did not end within {patience_s:g} s", _last_lines(self.log)) from error
+            raise Timeout(f"the broker did not end within {timeout_s:g} s", _last_lines(self.log)) from error
 
     def stop(self) -> int:
         """Stop the broker and return its exit code. `start` starts it again with the same data."""
@@ -116,16 +118,16 @@ class PrivateDaemon(Started):
             shutil.rmtree(self.folder, ignore_errors=True)
 
 
-def wait_listening(file: Path, process: Child, log: Path | None = None, patience_s: float = START_S) -> str:
+def wait_listening(file: Path, process: Child, log: Path | None = None, timeout_s: float = START_S) -> str:
     """Wait until the broker `process` has written its endpoint to `file`, which must be new. Returns the endpoint."""
-    deadline = time.monotonic() + patience_s
+    deadline = time.monotonic() + timeout_s
     while time.monotonic() < deadline:
         if process.poll() is not None:
             raise DaemonEnded(process.returncode, _last_lines(log))
         if lines := file.read_text(encoding="utf-8").split() if file.exists() else []:
             return lines[0]
         time.sleep(POLL_S)
-    raise Timeout(f"the broker did not listen within {patience_s:g} s", _last_lines(log))
+    raise Timeout(f"the broker did not listen within {timeout_s:g} s", _last_lines(log))
 
 
 def wait_endpoint(file: Path, process: subprocess.Popen[bytes], log: Path | None = None) -> str:

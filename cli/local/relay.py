@@ -44,41 +44,46 @@ def relay(options: Options, folder: str | None) -> None:
             "stdin is a terminal",
             f"clients run this command through ssh, for example: penstock --endpoint {example} status",
         )
+
     with _connected(_endpoints(options, folder)) as daemon, suppress(ConnectionError):
         write_all(STDOUT, RELAY_MARK)
         threading.Thread(target=_send, args=(daemon,), daemon=True).start()
-        is_heard = True
+        is_stdout_open = True
         while data := daemon.recv(CHUNK_BYTES):
-            if is_heard:
+            if is_stdout_open:
                 try:
                     write_all(STDOUT, data)
                 except OSError:
-                    is_heard = False
+                    is_stdout_open = False
 
 
-def _endpoints(options: Options, folder: str | None) -> Sequence[str]:
-    """Return the endpoints of the broker to relay to. Raise Closed if no broker is running in `folder`."""
+def _endpoints(options: Options, directory: str | None) -> Sequence[str]:
+    """Return the endpoints of the broker to relay to. Raise Closed if no broker is running in `directory`."""
     from ...client.login.keys import endpoints_despite_login  # Imported late to keep startup fast.
 
-    if folder is None:
+    if directory is None:
         try:
-            found: Sequence[str] = options.endpoints
+            candidates: Sequence[str] = options.endpoints
         except InvalidArgument:  # The client has a login of its own, so the relay needs only the endpoints.
             endpoints = endpoints_despite_login(()) if options.user is None else None
             if endpoints is None:
                 raise
-            found = tuple(endpoints)
+            candidates = tuple(endpoints)
+
         # An SSH endpoint may point back to this machine, which would start relays endlessly.
-        if any(map(is_ssh, found)):
+        if any(map(is_ssh, candidates)):
             host = socket.gethostname()
             raise InvalidArgument(
-                f"commands on {host} use {found[0]}", f"name the directory of the broker: ssh://{host}/FOLDER"
+                f"commands on {host} use {candidates[0]}", f"name the directory of the broker: ssh://{host}/FOLDER"
             )
-        return (_of_working_directory() or found) if found == (DEFAULT_ENDPOINT,) else found
-    os.chdir(folder)
-    if not (here := _of_working_directory()):
+        if candidates == (DEFAULT_ENDPOINT,):
+            return _of_working_directory() or candidates
+        return candidates
+
+    os.chdir(directory)
+    if not (local_endpoints := _of_working_directory()):
         raise Closed(f"no broker of this user runs in {Path.cwd()}", "start it there, or name its directory")
-    return here
+    return local_endpoints
 
 
 def _of_working_directory() -> Sequence[str]:

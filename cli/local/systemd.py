@@ -83,43 +83,45 @@ WantedBy=multi-user.target
 """
 
 
-def write_unit(folder: Path, install_dir: Path) -> Path:
-    """Write the systemd unit to `folder`, and point the configuration there at the unit's data directory.
+def write_unit(directory: Path, install_dir: Path) -> Path:
+    """Write the systemd unit to `directory`, and point the configuration there at the unit's data directory.
 
-    `install_dir` is the path that `folder` will have when the broker runs. Return the path of the unit file.
+    `install_dir` is the path that `directory` will have when the broker runs. Return the path of the unit file.
     """
     from ...broker.config_file import load
 
     # Record the data directory in the configuration, where commands such as `backup` and `user password` find it too.
-    config = folder / EXAMPLE
+    config = directory / EXAMPLE
     write(config, config.read_text(encoding="utf-8").replace(EXAMPLE_DATA, f'data = "{DATA}"', 1))
     data = Path(load(config).node.data)
+
     # Units before 0.9.0 ignored `data`, so the broker's data may be in DATA, whatever the file says.
-    is_obeyed = data == Path(DATA) or (data.is_absolute() and not _may_have_data(Path(DATA)))
-    if not is_obeyed:
+    uses_configured_data = data == Path(DATA) or (data.is_absolute() and not _may_have_data(Path(DATA)))
+    if not uses_configured_data:
         output.note(
             f"warning: this unit uses {DATA}, but {config} names {data}. To use another directory, move the data, give "
             "its absolute path as `data`, and write the unit again"
         )
     elif data != Path(DATA) and not os.path.isdir(data):
         output.note(f"Before the first start, run as root: install -d -o penstock -m 700 {shlex.quote(str(data))}")
+
     # Do not resolve symlinks, which would lead out of the virtual environment.
     program = Path(os.path.abspath(sys.executable)).with_name("penstock")
-    in_home = any(path.is_relative_to(home) for path in (program, install_dir, data) for home in HOMES)
-    unit = folder / UNIT_FILE
+    is_in_home = any(path.is_relative_to(home) for path in (program, install_dir, data) for home in HOMES)
+    unit = directory / UNIT_FILE
     write(
         unit,
         UNIT.format(
             program=shlex.quote(str(program)), config=shlex.quote(str(install_dir / EXAMPLE)),
-            home="read-only" if in_home else "yes", data="" if is_obeyed else f" --data {DATA}",
-            writable=f"\nReadWritePaths={shlex.quote(str(data))}" * (is_obeyed and data != Path(DATA)),
+            home="read-only" if is_in_home else "yes", data="" if uses_configured_data else f" --data {DATA}",
+            writable=f"\nReadWritePaths={shlex.quote(str(data))}" * (uses_configured_data and data != Path(DATA)),
         ),
     )  # fmt: skip
     return unit
 
 
-def _may_have_data(folder: Path) -> bool:
+def _may_have_data(directory: Path) -> bool:
     try:
-        return "data.mdb" in os.listdir(folder)
+        return "data.mdb" in os.listdir(directory)
     except OSError as error:
         return not isinstance(error, FileNotFoundError)

@@ -1,4 +1,4 @@
-"""The Grafana dashboard. `PANELS` defines its content, and `dashboard` builds the JSON that Grafana imports.
+"""The Grafana dashboard. `PANELS` defines its content, and `build_dashboard` builds the JSON that Grafana imports.
 
 Each node reports its own metrics. Values that are the same on all nodes are combined with `max`, not summed.
 """
@@ -28,10 +28,10 @@ def _rate(metric: str) -> str:
     return f"rate({metric}[$__rate_interval])"
 
 
-def _quantile(share: float, metric: str, of: str = "") -> str:
-    """Return the PromQL expression for the quantile `share` of a histogram, optionally grouped by the label `of`."""
-    labels = f"{of}, le" if of else "le"
-    return f"histogram_quantile({share}, max by ({labels}) ({_rate(f'{metric}_bucket')}))"
+def _quantile(quantile: float, metric: str, group_by: str = "") -> str:
+    """Return the PromQL expression for a quantile of a histogram, optionally grouped by the label `group_by`."""
+    labels = f"{group_by}, le" if group_by else "le"
+    return f"histogram_quantile({quantile}, max by ({labels}) ({_rate(f'{metric}_bucket')}))"
 
 
 PANELS: Final = {  # The panels, keyed by the title of their row.
@@ -126,14 +126,14 @@ def _panels() -> Iterator[dict[str, Any]]:
     for title, panels in PANELS.items():
         yield {"type": "row", "title": title, "gridPos": {"x": 0, "y": y, "w": 24, "h": 1}}
         y += 1
-        for at, panel in enumerate(panels):
-            x = at * WIDTH % 24
-            line = at * WIDTH // 24
+        for index, panel in enumerate(panels):
+            x = index * WIDTH % 24
+            row = index * WIDTH // 24
             yield {
                 "type": "timeseries",
                 "title": panel.title,
                 "datasource": SOURCE,
-                "gridPos": {"x": x, "y": y + line * HEIGHT, "w": WIDTH, "h": HEIGHT},
+                "gridPos": {"x": x, "y": y + row * HEIGHT, "w": WIDTH, "h": HEIGHT},
                 "fieldConfig": {"defaults": {"unit": panel.unit, "min": 0}, "overrides": []},
                 "targets": [
                     {"refId": chr(ord("A") + number), "datasource": SOURCE, "expr": expression, "legendFormat": legend}

@@ -28,11 +28,13 @@ class Families:
 
         if value is None:
             return
+
         family = self._families.get(name)
         if family is None:
             family_class: Any = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
             family_class = HistogramMetricFamily if isinstance(value, Histogram) else family_class
             family = self._families[name] = family_class(f"penstock_{name}", help, labels=list(labels))
+
         label_values = list(labels.values())
         if isinstance(value, Histogram):
             family.add_metric(label_values, buckets=value.cumulative(), sum_value=value.sum)

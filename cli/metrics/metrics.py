@@ -63,20 +63,22 @@ def metrics(options: Options, listen: str | None, queues: str | None, alerts: bo
             )
         output.print_text(ALERTS.read_text() if alerts else dashboard_text())
         return None
+
     if listen is not None:
         return _serve(options, listen, queues)
     from .node_metrics import NodeMetrics  # Imported late to keep startup fast.
 
     with options.connect(read_only=True) as client:
-        values = NodeMetrics(client, queues).read()
+        families = NodeMetrics(client, queues).read()
+
     if options.json:
-        for family in values.collect():
+        for family in families.collect():
             for sample in family.samples:
                 output.print_json({"name": sample.name, "value": sample.value, "labels": sample.labels})
         return None
     from prometheus_client import generate_latest
 
-    output.print_line(generate_latest(values).decode().rstrip("\n"))
+    output.print_line(generate_latest(families).decode().rstrip("\n"))
     return None
 
 
@@ -108,16 +110,16 @@ class LiveMetrics:
                 if self._client is None or self._metrics is None:
                     self._client = self._options.connect(read_only=True)
                     self._metrics = NodeMetrics(self._client, self._queues)
-                values = self._metrics.read()
+                families = self._metrics.read()
                 self._warn(self._metrics.omitted)
             except PenstockError as error:
                 if self._metrics is not None or not self._tried:  # Report an outage once, not at every scrape.
                     output.note(f"no metrics: {error}")
                 self.close()
-                values = Families()
-                values.add("up", 0, "Whether the broker answers.", {})
+                families = Families()
+                families.add("up", 0, "Whether the broker answers.", {})
             self._tried = True
-        yield from values.collect()
+        yield from families.collect()
 
     def _warn(self, omitted: int) -> None:
         """Warn once that some queues have no metrics of their own, unless the user selected queues with --queues."""
@@ -140,18 +142,20 @@ def _serve(options: Options, listen: str, queues: str | None) -> int:
     from ..common.health import with_health
 
     host, port = host_and_port(listen, "127.0.0.1:9464")
-    live = LiveMetrics(options, queues)
+    collector = LiveMetrics(options, queues)
     try:
-        server, thread = start_http_server(port, host, registry=live)
+        server, thread = start_http_server(port, host, registry=collector)
     except OSError as error:
-        why = error.strerror or error
-        raise InvalidArgument(f"cannot listen on {listen}: {why}", "give another HOST:PORT") from None
-    server.set_app(with_health(make_wsgi_app(live), options))
-    ended = threading.Event()
-    signals = stop_by_signal(ended.set)
+        reason = error.strerror or error
+        raise InvalidArgument(f"cannot listen on {listen}: {reason}", "give another HOST:PORT") from None
+    server.set_app(with_health(make_wsgi_app(collector), options))
+
+    stop_event = threading.Event()
+    signals = stop_by_signal(stop_event.set)
     output.print_line(f"serving http://{listen.removesuffix(str(port))}{server.server_port}/metrics")
-    ended.wait()
+    stop_event.wait()
+
     server.shutdown()
     thread.join()
-    live.close()
+    collector.close()
     return SIGNALLED + signals[0]

@@ -34,27 +34,29 @@ EVER: Final = ("done", "dead")  # The counts of done and dead messages are runni
 
 
 def add_queues(
-    values: Families, node: Labels, client: Client, queues: Mapping[str, QueueCounts], pattern: str | None
+    families: Families, node_labels: Labels, client: Client, queues: Mapping[str, QueueCounts], pattern: str | None
 ) -> int:
     """Add the metrics of the queues and topics that match `pattern`, and of their groups.
 
     If `pattern` is None, use the queues that most need attention. Return the number of queues, topics and groups that
     were omitted.
     """
-    detailed = pattern is not None
+    is_detailed = pattern is not None
     listed = _largest(queues.values(), pattern) if pattern is not None else _most_urgent(queues.values())
     omitted = len(queues) - len(listed)
     help = "Queues and topics without metrics of their own; see penstock metrics --queues."
-    values.add("queues_omitted", omitted, help, node)
-    names = [it.name for it in listed]
-    if not detailed:
-        names += [it.name + DEAD_SUFFIX for it in listed if it.dead]
+    families.add("queues_omitted", omitted, help, node_labels)
+
+    names = [queue.name for queue in listed]
+    if not is_detailed:
+        names += [queue.name + DEAD_SUFFIX for queue in listed if queue.dead]
+
     groups: list[tuple[str, GroupInfo]] = []
     for info in client._run(operations.describe_all(names)):
-        _add_queue(values, node, info, queues[info.name] if detailed else None)
+        _add_queue(families, node_labels, info, queues[info.name] if is_detailed else None)
         if info.kind == TOPIC:
             groups += [(info.name, group) for group in info.groups]
-    return omitted + _add_groups(values, node, groups, STATES if detailed else STATES + EVER)
+    return omitted + _add_groups(families, node_labels, groups, STATES if is_detailed else STATES + EVER)
 
 
 def unfinished(counts: QueueCounts) -> tuple[int, ...]:
@@ -64,8 +66,8 @@ def unfinished(counts: QueueCounts) -> tuple[int, ...]:
 
 def _largest(queues: Iterable[QueueCounts], pattern: str) -> list[QueueCounts]:
     """Return the queues that match `pattern` and have the most unfinished messages."""
-    wanted = [it for it in queues if fnmatchcase(it.name, pattern)]
-    return nsmallest(LISTED_MAX, wanted, key=lambda it: (-sum(unfinished(it)), it.name))
+    matching = [queue for queue in queues if fnmatchcase(queue.name, pattern)]
+    return nsmallest(LISTED_MAX, matching, key=lambda queue: (-sum(unfinished(queue)), queue.name))
 
 
 def _most_urgent(queues: Iterable[QueueCounts]) -> list[QueueCounts]:
@@ -73,67 +75,71 @@ def _most_urgent(queues: Iterable[QueueCounts]) -> list[QueueCounts]:
     rows = sorted(queues)  # Sorting these tuples sorts by queue name, which is their first field.
     if len(rows) <= LISTED_MAX:
         return rows
-    orders = (
-        nlargest(LISTED_MAX, rows, key=lambda it: sum(unfinished(it))),
-        nlargest(LISTED_MAX, rows, key=lambda it: it.oldest_s or 0),
-        nlargest(LISTED_MAX, rows, key=lambda it: it.dead),
+    rankings = (
+        nlargest(LISTED_MAX, rows, key=lambda queue: sum(unfinished(queue))),
+        nlargest(LISTED_MAX, rows, key=lambda queue: queue.oldest_s or 0),
+        nlargest(LISTED_MAX, rows, key=lambda queue: queue.dead),
     )
-    names = dict.fromkeys(it for each in zip(*orders, strict=True) for it in each)
-    return [*islice(names, LISTED_MAX)]
+    ranked_queues = dict.fromkeys(queue for same_rank in zip(*rankings, strict=True) for queue in same_rank)
+    return [*islice(ranked_queues, LISTED_MAX)]
 
 
 def add_jobs(
-    values: Families,
-    of: str,
+    families: Families,
+    prefix: str,
     labels: Labels,
     wait: Histogram | None,
     run: Histogram | None,
     outcomes: Mapping[str, int] | None,
 ) -> None:
-    """Add the job times and outcomes since the node started. `of` is "queue" for one queue, or "job" for all queues."""
-    values.add(f"{of}_wait_seconds", wait, "How long jobs were ready until a consumer got them.", labels)
-    values.add(f"{of}_run_seconds", run, "How long consumers had jobs until they settled them.", labels)
+    """Add the job times and outcomes since the node started. `prefix` is "queue" for one queue, or "job" for all."""
+    families.add(f"{prefix}_wait_seconds", wait, "How long jobs were ready until a consumer got them.", labels)
+    families.add(f"{prefix}_run_seconds", run, "How long consumers had jobs until they settled them.", labels)
     for outcome in ENDED:
         help = "Jobs that have ended, by outcome."
-        values.add(f"{of}_settled_total", (outcomes or {}).get(outcome, 0), help, {**labels, "outcome": outcome})
+        families.add(f"{prefix}_settled_total", (outcomes or {}).get(outcome, 0), help, {**labels, "outcome": outcome})
 
 
-def _add_queue(values: Families, node: Labels, info: Info, counts: QueueCounts | None) -> None:
+def _add_queue(families: Families, node_labels: Labels, info: Info, counts: QueueCounts | None) -> None:
     """Add the metrics of a queue or topic. A topic's counts by state are reported per group instead.
 
     If `counts` is given, also add the dead letters and the other details of `--queues`.
     """
     kind = info.kind
-    labels = {**node, kind: info.name}
-    values.add(f"{kind}_bytes", (counts or info).bytes, f"Bytes of the messages in the {kind}.", labels)
-    values.add(f"{kind}_paused", info.paused, f"Whether the {kind} is paused.", labels)
-    values.add(f"{kind}_published_total", info.next, f"Messages ever published to the {kind}.", labels)
+    labels = {**node_labels, kind: info.name}
+    families.add(f"{kind}_bytes", (counts or info).bytes, f"Bytes of the messages in the {kind}.", labels)
+    families.add(f"{kind}_paused", info.paused, f"Whether the {kind} is paused.", labels)
+    families.add(f"{kind}_published_total", info.next, f"Messages ever published to the {kind}.", labels)
+
     if counts is not None:
-        values.add(f"{kind}_dead_letters", counts.dead, f"Dead letters of the {kind} that wait now.", labels)
+        families.add(f"{kind}_dead_letters", counts.dead, f"Dead letters of the {kind} that wait now.", labels)
         help = "Clients that wait for messages or have some. Only the primary knows them."
-        values.add(f"{kind}_consumers", info.consumers, help, labels)
+        families.add(f"{kind}_consumers", info.consumers, help, labels)
         if kind != TOPIC:
-            add_jobs(values, "queue", labels, info.wait_seconds, info.run_seconds, info.outcomes)
+            add_jobs(families, "queue", labels, info.wait_seconds, info.run_seconds, info.outcomes)
+
     if isinstance(info, QueueInfo):
         help = "How much of its limits the queue has used, from 0 to 1. Only queues that refuse messages then have it."
-        values.add("queue_full_ratio", info.fullness, help, labels)
-        _add_backlog(values, "queue", labels, info.groups[0], STATES if counts else STATES + EVER)
+        families.add("queue_full_ratio", info.fullness, help, labels)
+        _add_backlog(families, "queue", labels, info.groups[0], STATES if counts else STATES + EVER)
 
 
-def _add_groups(values: Families, node: Labels, groups: Sequence[tuple[str, GroupInfo]], states: Sequence[str]) -> int:
+def _add_groups(
+    families: Families, node_labels: Labels, groups: Sequence[tuple[str, GroupInfo]], states: Sequence[str]
+) -> int:
     """Add the metrics of the groups that are furthest behind. Return the number of groups omitted."""
-    listed = nsmallest(LISTED_MAX, groups, key=lambda it: (-it[1].lag, it[0], it[1].name))
+    listed = nsmallest(LISTED_MAX, groups, key=lambda entry: (-entry[1].lag, entry[0], entry[1].name))
     omitted = len(groups) - len(listed)
-    values.add("groups_omitted", omitted, "Groups of the listed topics that are left out.", node)
+    families.add("groups_omitted", omitted, "Groups of the listed topics that are left out.", node_labels)
     for topic, group in listed:
-        _add_backlog(values, "group", {**node, "topic": topic, "group": group.name}, group, states)
+        _add_backlog(families, "group", {**node_labels, "topic": topic, "group": group.name}, group, states)
     return omitted
 
 
-def _add_backlog(values: Families, of: str, labels: Labels, group: GroupInfo, states: Sequence[str]) -> None:
-    """Add the backlog metrics of a queue or of a topic's group. `of` is "queue" or "group"."""
+def _add_backlog(families: Families, prefix: str, labels: Labels, group: GroupInfo, states: Sequence[str]) -> None:
+    """Add the backlog metrics of a queue or of a topic's group. `prefix` is "queue" or "group"."""
     help = "Messages that are not done, by state; without --queues also those that were ever done or dead."
     for state in states:
-        values.add(f"{of}_messages", getattr(group, state), help, {**labels, "state": state})
-    values.add(f"{of}_lag_messages", group.lag, "Messages that are not done.", labels)
-    values.add(f"{of}_oldest_seconds", (group.oldest_ms or 0) / 1000, OLDEST, labels)
+        families.add(f"{prefix}_messages", getattr(group, state), help, {**labels, "state": state})
+    families.add(f"{prefix}_lag_messages", group.lag, "Messages that are not done.", labels)
+    families.add(f"{prefix}_oldest_seconds", (group.oldest_ms or 0) / 1000, OLDEST, labels)

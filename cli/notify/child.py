@@ -32,12 +32,12 @@ def keep_running(source: str, settings: Config) -> None:
     arguments = [str(Path(source).absolute()), str(Path(settings.node.data).absolute())]
 
     def supervise() -> None:
-        exits = 0
+        early_exits = 0
         while True:
-            began_s = time.monotonic()
+            started_s = time.monotonic()
             code = spawn(arguments, program=program).wait()
-            exits = 0 if time.monotonic() - began_s > STEADY_S else exits + 1
-            pause_s = PAUSES_S[min(exits, len(PAUSES_S) - 1)]
+            early_exits = 0 if time.monotonic() - started_s > STEADY_S else early_exits + 1
+            pause_s = PAUSES_S[min(early_exits, len(PAUSES_S) - 1)]
             log.warning("the sender of notices has exited with code %d; restart in %g s", code, pause_s)
             time.sleep(pause_s)
 
@@ -56,22 +56,23 @@ def main(source: str, data: str, parent_pid: int | None) -> None:
     end_with_parent(parent_pid)
     settings = config_file.override(config_file.load(source), data)
     log_to_stderr(settings.node.log_level)
-    errors = 0
+
+    error_count = 0
     while True:
         try:
             token = node_token(Path(data), key_path(settings, source))
-            own = (Path(data) / ENDPOINT_FILE).read_text(encoding="utf-8").split()[:1]
-            endpoints = None if token else [*own, *(peer.client for peer in settings.cluster.peers)]
+            local_endpoints = (Path(data) / ENDPOINT_FILE).read_text(encoding="utf-8").split()[:1]
+            endpoints = None if token else [*local_endpoints, *(peer.client for peer in settings.cluster.peers)]
             with connect(
                 endpoints, token=None if token is None else str(token), name="notices", tracing=False
             ) as client:
                 sender = Sender(client, settings.notify.destinations, Path(source).parent)
                 while (status := client.status())["pid"] == parent_pid and status["node"] == settings.node.id:
                     sender.turn(time.time())
-                    errors = 0
+                    error_count = 0
                     time.sleep(LOOK_S)
         except (PenstockError, OSError) as error:
-            errors += 1
-            if errors == QUIET_ERRORS:
+            error_count += 1
+            if error_count == QUIET_ERRORS:
                 log.warning("notices are not being sent: %s", error)
         time.sleep(LOOK_S)

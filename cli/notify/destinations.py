@@ -72,9 +72,9 @@ def deliver(notice: Notice, destination: Destination, directory: Path, recipient
 
 
 def _refused(code: int, text: bytes | str) -> NotDelivered:
-    words = text if isinstance(text, str) else text.decode(errors="replace")
-    hint = " (a server on this machine gets TLS only with ca_file)" * (code == 538 or "STARTTLS" in words)
-    return NotDelivered(f"the mail server has answered {code} {words}{hint}")
+    reply = text if isinstance(text, str) else text.decode(errors="replace")
+    hint = " (a server on this machine gets TLS only with ca_file)" * (code == 538 or "STARTTLS" in reply)
+    return NotDelivered(f"the mail server has answered {code} {reply}{hint}")
 
 
 def _tls(destination: Destination, directory: Path) -> ssl.SSLContext:
@@ -93,6 +93,7 @@ def _mail(notice: Notice, destination: Destination, directory: Path, recipient: 
     message["Message-ID"] = f"<{notice.id}@{sender.rpartition('@')[2]}>"
     message["Auto-Submitted"] = "auto-generated"  # This stops out-of-office replies.
     message.set_content(notice.body, cte="quoted-printable")
+
     host, port = destination.smtp
     server = (
         smtplib.SMTP_SSL(host, port, timeout=TIMEOUT_S, context=_tls(destination, directory))
@@ -118,11 +119,12 @@ def _log_in(server: smtplib.SMTP, user: bytes, password: bytes) -> None:
     if (user + password).isascii():
         server.login(user.decode(), password.decode())
         return
+
     is_plain = "PLAIN" in server.esmtp_features.get("auth", "").upper().split()
     code, text = server.docmd("AUTH", "PLAIN" if is_plain else "LOGIN")
-    for answer in [b"\0".join((b"", user, password))] if is_plain else [user, password]:
+    for response in [b"\0".join((b"", user, password))] if is_plain else [user, password]:
         if code == 334:  # The server asks for the next answer.
-            code, text = server.docmd(b64encode(answer).decode())
+            code, text = server.docmd(b64encode(response).decode())
     if code != 235:
         raise _refused(code, text)
 
@@ -152,6 +154,7 @@ def _post(notice: Notice, url: str, tls: ssl.SSLContext | None) -> None:
         "Content-Type": "application/json", "User-Agent": f"penstock/{VERSION}", "Idempotency-Key": notice.id,
         "X-Template": "yes", "X-Title": "{{.title}}", "X-Message": "{{.message}}",
     }  # fmt: skip
+
     request = urllib.request.Request(url, json.dumps(fields, ensure_ascii=False).encode(), headers)
     opener = urllib.request.build_opener(_NoRedirects, urllib.request.HTTPSHandler(context=tls))
     opener.open(request, timeout=TIMEOUT_S).close()

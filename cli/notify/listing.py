@@ -28,9 +28,9 @@ def pending(client: Client) -> list[dict[str, Any]] | None:
 
 
 def _row(item: dict[str, Any]) -> dict[str, Any]:
-    about = array_id(item["queue"], item["jobs"]) if item.get("jobs") else item.get("queue") or item["subject"]
+    subject = array_id(item["queue"], item["jobs"]) if item.get("jobs") else item.get("queue") or item["subject"]
     return {
-        "kind": "watch" if "queue" in item else "unsent", "about": about, "to": item["to"], "user": item.get("user"),
+        "kind": "watch" if "queue" in item else "unsent", "about": subject, "to": item["to"], "user": item.get("user"),
         "since": output.time_of(item["since_ms"]), "problem": item["problem"], "key": item["key"],
     }  # fmt: skip
 

@@ -74,6 +74,7 @@ class Sender:
             watches = [*self._table.scan(WATCHES)]
         except NotFound:  # The broker creates the table for the first watch.
             return
+
         self._seen = {row.created: self._seen.get(row.created) or _Seen(now_s) for row in watches}
         queues: dict[str, Any] = {}
         for row in watches:
@@ -91,6 +92,7 @@ class Sender:
             queues[name] = None
             with suppress(NotFound, InvalidArgument):
                 queues[name] = self._client._run(ask("describe", name=name))
+
         info = queues[name]
         if info is None or info.get("id") != row.value["id"]:
             self._store(row, "deleted", texts.deleted(name), None, now_s)
@@ -99,51 +101,56 @@ class Sender:
         elif now_s >= row.value.get("told_s", 0) + QUEUE_PAUSE_S:
             self._look_at_queue(row, name, info["groups"][0]["dead"], now_s)
 
-    def _look_at_queue(self, row: Row, queue: str, dead: int, now_s: float) -> None:
-        if (count := dead - row.value["dead"]) > 0:
-            newest = self._client.search_jobs(queue, status=JobStatus.DEAD, limit=min(count, EXAMPLES)).jobs
-            text = texts.dead_jobs(queue, count, [(job.id, job.reason or "") for job in newest])
-            self._store(row, f"dead{dead}", text, {"dead": dead, "told_s": now_s}, now_s)
+    def _look_at_queue(self, row: Row, queue: str, dead_count: int, now_s: float) -> None:
+        if (new_count := dead_count - row.value["dead"]) > 0:
+            newest = self._client.search_jobs(queue, status=JobStatus.DEAD, limit=min(new_count, EXAMPLES)).jobs
+            text = texts.dead_jobs(queue, new_count, [(job.id, job.reason or "") for job in newest])
+            self._store(row, f"dead{dead_count}", text, {"dead": dead_count, "told_s": now_s}, now_s)
 
     def _look_at_study(self, row: Row, queue: str, totals: dict[str, Any], now_s: float) -> None:
         watch = row.value
-        seen = self._seen[row.created]
+        state = self._seen[row.created]
         spans = [(first, count) for first, count in watch["jobs"]]
-        of_queue = [totals[name] for name in ("done", "dead", "ready", "leased", "delayed", "waiting")]
-        if of_queue == seen.queue and now_s < seen.looked_s + LOOK_AGAIN_S:
+        queue_counts = [totals[name] for name in ("done", "dead", "ready", "leased", "delayed", "waiting")]
+        if queue_counts == state.queue and now_s < state.looked_s + LOOK_AGAIN_S:
             return
+
         counts = self._client.job_array(array_id(queue, spans)).statuses()
         study = None
         if not any(counts.get(status) for status in UNFINISHED):
-            if now_s < seen.read_s + RETRIES_S:
+            if now_s < state.read_s + RETRIES_S:
                 return
             study = self._read(queue, spans)
-            seen.read_s = now_s
+            state.read_s = now_s
             counts = dict(+study.counts)
             if not study.unfinished:
                 self._store(row, "ended", texts.ended(study), None, now_s)
                 return
-        if counts != seen.jobs or counts.keys() & UNFINISHED == {JobStatus.DELAYED}:
-            seen.jobs = counts
-            seen.moved_s = now_s
-            seen.is_told_stalled = False
+
+        if counts != state.jobs or counts.keys() & UNFINISHED == {JobStatus.DELAYED}:
+            state.jobs = counts
+            state.moved_s = now_s
+            state.is_told_stalled = False
+
         stalls = watch.get("stalls", 0)
         if counts.get(JobStatus.DEAD) and not watch.get("is_told_dead"):
             study = study or self._read(queue, spans)
             if study.unfinished:  # Otherwise the next turn reports the end, including the dead jobs.
                 self._store(row, "dead", texts.first_dead(study), {"is_told_dead": True}, now_s)
             return
-        if not seen.is_told_stalled and now_s >= seen.moved_s + STALLED_S * 2**stalls:
+
+        if not state.is_told_stalled and now_s >= state.moved_s + STALLED_S * 2**stalls:
             study = study or self._read(queue, spans)
-            if study.progress != seen.progress:
-                seen.progress = study.progress
-                seen.moved_s = now_s
+            if study.progress != state.progress:
+                state.progress = study.progress
+                state.moved_s = now_s
             elif study.waiting is not None:
-                text = texts.stalled(study, now_s - seen.moved_s, self._client._run(why_late(queue, study.waiting)))
+                text = texts.stalled(study, now_s - state.moved_s, self._client._run(why_late(queue, study.waiting)))
                 self._store(row, f"stalled{stalls}", text, {"stalls": stalls + 1}, now_s)
-                seen.is_told_stalled = True
-        seen.queue = of_queue
-        seen.looked_s = now_s
+                state.is_told_stalled = True
+
+        state.queue = queue_counts
+        state.looked_s = now_s
 
     def _read(self, queue: str, spans: Sequence[tuple[int, int]]) -> Summary:
         return self._client._run(Summary(queue, spans).read(spans))
@@ -162,51 +169,58 @@ class Sender:
 
     def _send_all(self, now_s: float) -> None:
         """Make the deliveries that are due. First attempts come before retries."""
-        tried = {row.key.removeprefix(TRIED): row.value for row in self._table.scan(TRIED)}
+        stored_errors = {row.key.removeprefix(TRIED): row.value for row in self._table.scan(TRIED)}
         notices = [Notice(*row.value) for row in sorted(self._table.scan(OUTBOX), key=lambda row: row.created)]
-        self._unsent = {it.id: self._unsent.get(it.id) or _Unsent(it, tried.get(it.id, {})) for it in notices}
-        for id in tried.keys() - self._unsent.keys():  # An admin or an older sender has deleted the notice.
+        self._unsent = {
+            notice.id: self._unsent.get(notice.id) or _Unsent(notice, stored_errors.get(notice.id, {}))
+            for notice in notices
+        }
+        for id in stored_errors.keys() - self._unsent.keys():  # An admin or an older sender has deleted the notice.
             self._delete(id)
+
         deliveries = []
         for id, unsent in self._unsent.items():
-            if not (lacking := self._lacking(unsent)):  # The failing address was removed from the configuration.
+            if not (recipients := self._lacking(unsent)):  # The failing address was removed from the configuration.
                 self._delete(id)
-            deliveries += [(unsent.retries.get(each, (0.0, 0))[0], unsent, each) for each in lacking]
+            deliveries += [(unsent.retries.get(address, (0.0, 0))[0], unsent, address) for address in recipients]
+
         spent_s: dict[str, float] = defaultdict(float)
-        for due_s, unsent, recipient in sorted(deliveries, key=lambda each: each[0]):
+        for due_s, unsent, recipient in sorted(deliveries, key=lambda delivery: delivery[0]):
             if due_s <= now_s and spent_s[unsent.notice.to] < SHARE_S:
-                began_s = time.monotonic()
+                started_s = time.monotonic()
                 self._send(unsent, recipient, now_s)
-                spent_s[unsent.notice.to] += time.monotonic() - began_s
+                spent_s[unsent.notice.to] += time.monotonic() - started_s
 
     def _lacking(self, unsent: _Unsent) -> list[str]:
         """Return the recipients that still need a notice."""
         addresses = self._destinations.get(unsent.notice.to, Destination()).email
-        return [each for each in dict.fromkeys(addresses or [""]) if unsent.errors.get(each, "") is not None]
+        return [address for address in dict.fromkeys(addresses or [""]) if unsent.errors.get(address, "") is not None]
 
     def _send(self, unsent: _Unsent, recipient: str, now_s: float) -> None:
         notice = unsent.notice
-        before = dict(unsent.errors)
-        to = f"{notice.to} ({recipient})" if recipient else notice.to
+        old_errors = dict(unsent.errors)
+        target = f"{notice.to} ({recipient})" if recipient else notice.to
+
         problem = None
         try:
             if notice.to not in self._destinations:
                 raise NotDelivered(f"the configuration of this node has no [notify.{notice.to}]")
             deliver(notice, self._destinations[notice.to], self._directory, recipient)
-            log.info("sent the notice %r to %s", notice.subject, to)
+            log.info("sent the notice %r to %s", notice.subject, target)
         except NotDelivered as error:
-            why = ": ".join(error.args)
+            reason = ": ".join(error.args)
             if now_s < notice.written_s + GIVE_UP_S:
                 _, failures = unsent.retries.get(recipient, (0.0, 0))
                 pause_s = RETRY_PAUSES_S[min(failures, len(RETRY_PAUSES_S) - 1)]
                 unsent.retries[recipient], problem = (now_s + pause_s, failures + 1), texts.one_line(error.args[0])
-                log.warning("the notice %r for %s is sent again in %g s: %s", notice.subject, to, pause_s, why)
+                log.warning("the notice %r for %s is sent again in %g s: %s", notice.subject, target, pause_s, reason)
             else:
-                log.error("the notice %r for %s is given up after 7 days: %s", notice.subject, to, why)
+                log.error("the notice %r for %s is given up after 7 days: %s", notice.subject, target, reason)
+
         unsent.errors[recipient] = problem
         if not self._lacking(unsent):
             self._delete(notice.id)
-        elif unsent.errors != before:
+        elif unsent.errors != old_errors:
             with suppress(StorageFull):  # This process still remembers who has the notice.
                 self._table.put(TRIED + notice.id, unsent.errors)
 

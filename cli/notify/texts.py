@@ -33,18 +33,18 @@ def first_dead(study: Summary) -> Text:
     return _about(study, "has its first dead job")
 
 
-def stalled(study: Summary, seconds: float, why: str) -> Text:
-    return _about(study, f"has not moved for {age_text(seconds)}", [f"waiting: {why}"] if why else [])
+def stalled(study: Summary, seconds: float, reason: str) -> Text:
+    return _about(study, f"has not moved for {age_text(seconds)}", [f"waiting: {reason}"] if reason else [])
 
 
-def _about(study: Summary, what: str, more: Iterable[str] = ()) -> Text:
+def _about(study: Summary, event: str, extra_lines: Iterable[str] = ()) -> Text:
     lines = [f"{label}: {text}" for label, text in report.headline(study).items()]
-    lines += more
+    lines += extra_lines
     for error in report.errors_of(study)[:ERRORS_SHOWN]:
         lines.append(f"error: {error['error']} ({error['jobs']:,} {JobStatus.DEAD}, such as {error['example']})")
     lines += [f"note: {sentence}" for sentence in report.advice_of(study)]
     name = study.id if len(study.id) <= ID_MAX else f"{study.id[:ID_MAX]}..."
-    return _text(f"{name} {what}", [*lines, "", f"details: penstock job stats {name}"])
+    return _text(f"{name} {event}", [*lines, "", f"details: penstock job stats {name}"])
 
 
 def dead_jobs(queue: str, count: int, newest: Iterable[tuple[str, str]]) -> Text:
@@ -54,9 +54,10 @@ def dead_jobs(queue: str, count: int, newest: Iterable[tuple[str, str]]) -> Text
     for id, error in newest:
         kinds[kind_of_error(error)] += 1
         examples.setdefault(kind_of_error(error), (id, error))
+
     lines = [
-        f"error: {examples[kind][1]} ({examples[kind][0]}{f' and {some - 1:,} more' if some > 1 else ''})"
-        for kind, some in kinds.most_common(ERRORS_SHOWN)
+        f"error: {examples[kind][1]} ({examples[kind][0]}{f' and {kind_count - 1:,} more' if kind_count > 1 else ''})"
+        for kind, kind_count in kinds.most_common(ERRORS_SHOWN)
     ]
     subject = f"1 job of {queue} has died" if count == 1 else f"{count:,} jobs of {queue} have died"
     return _text(subject, [*lines, "", f"details: penstock job list {queue} --status dead"])
@@ -71,4 +72,4 @@ def _text(subject: str, lines: Iterable[str]) -> Text:
 
 
 def one_line(text: str) -> str:
-    return "".join(each if each.isprintable() else " " for each in text[:LINE_MAX])
+    return "".join(character if character.isprintable() else " " for character in text[:LINE_MAX])

@@ -31,7 +31,7 @@ def needs_of(kind: KindDemand) -> Needs:
 def fitting(demand: Sequence[KindDemand], nodes: Nodes) -> list[tuple[KindDemand, int]]:
     """Return the kinds of calls that can run on these nodes, each with its width in nodes, the widest first."""
     kinds = (kind for kind in demand if nodes.misfit(needs_of(kind), round(1000 * kind.time_s)) is None)
-    return sorted(((kind, nodes.needed_for(needs_of(kind))) for kind in kinds), key=lambda each: -each[1])
+    return sorted(((kind, nodes.needed_for(needs_of(kind))) for kind in kinds), key=lambda entry: -entry[1])
 
 
 class Wanted(NamedTuple):
@@ -47,35 +47,56 @@ def wanted(settings: Allocator, nodes: Nodes, learned: Learned, alive: Sequence[
     kinds = fitting(seen.demand, nodes)
     now_ms = seen.now_ms
     # All pools of a larger allocation may be stopping only because it is about to join its nodes in another way.
-    free = {each: each.nodes for each in alive if each.is_useful or (each.nodes > 1 and not each.reason)}
-    budget = settings.max_nodes - sum(each.nodes for each in alive)
-    submit = list[int]()
+    free_nodes = {
+        allocation: allocation.nodes
+        for allocation in alive
+        if allocation.is_useful or (allocation.nodes > 1 and not allocation.reason)
+    }
+    node_budget = settings.max_nodes - sum(allocation.nodes for allocation in alive)
+
+    sizes = list[int]()
     is_blocked = False
-    for kind, width in (each for each in kinds if each[1] > 1):
-        calls = kind.ready + kind.leased
+    for kind, width in (entry for entry in kinds if entry[1] > 1):
+        call_count = kind.ready + kind.leased
         seconds = estimated(kind, learned, now_ms).seconds_each
-        calls = calls if seconds is None else min(calls, ceil(calls * seconds / EAGER_HORIZON_S) or 1)
-        for number in range(min(calls, settings.max_nodes // width)):
+        call_count = (
+            call_count if seconds is None else min(call_count, ceil(call_count * seconds / EAGER_HORIZON_S) or 1)
+        )
+
+        for number in range(min(call_count, settings.max_nodes // width)):
             needed_ms = settings.save_ms + (0 if number < kind.leased else 1000 * longest_s(kind, settings))
-            able = [each for each, count in free.items() if count >= width and each.left_ms(now_ms) >= needed_ms]
-            if able:
-                free[min(able, key=free.__getitem__)] -= width
-            elif width <= budget:
-                submit.append(width)
-                budget -= width
+            candidates = [
+                allocation
+                for allocation, count in free_nodes.items()
+                if count >= width and allocation.left_ms(now_ms) >= needed_ms
+            ]
+            if candidates:
+                free_nodes[min(candidates, key=free_nodes.__getitem__)] -= width
+            elif width <= node_budget:
+                sizes.append(width)
+                node_budget -= width
             else:
-                is_blocked |= number == 0 and not any(each.nodes >= width for each in (*free,))
-    pending = [each for each in reversed(free) if each.state == WAITING and free[each] == each.nodes]
-    if is_blocked and not submit:
+                is_blocked |= number == 0 and not any(allocation.nodes >= width for allocation in (*free_nodes,))
+
+    pending = [
+        allocation
+        for allocation in reversed(free_nodes)
+        if allocation.state == WAITING and free_nodes[allocation] == allocation.nodes
+    ]
+    if is_blocked and not sizes:
         return Wanted([], pending, [])
+
     narrow = seen._replace(demand=[kind for kind, width in kinds if width == 1])
-    rest = [replace(each, nodes=count, was_busy=False) for each, count in free.items()]
-    least = max(0, settings.min_nodes - sum(each.nodes - count for each, count in free.items()) - sum(submit))
-    missing = missing_nodes(replace(settings, min_nodes=least), learned, rest, narrow, is_eager=True)
-    submit += [settings.nodes] * min(-(-missing // settings.nodes), budget // settings.nodes)
-    spare = [each for each in pending if (missing := missing + each.nodes) <= 0]
-    queued = sum(each.state in (SUBMITTING, WAITING) for each in alive)
-    return Wanted(submit[: max(0, settings.waiting - queued)], [], spare)
+    leftovers = [replace(allocation, nodes=count, was_busy=False) for allocation, count in free_nodes.items()]
+    min_nodes = max(
+        0, settings.min_nodes - sum(allocation.nodes - count for allocation, count in free_nodes.items()) - sum(sizes)
+    )
+    missing_count = missing_nodes(replace(settings, min_nodes=min_nodes), learned, leftovers, narrow, is_eager=True)
+    sizes += [settings.nodes] * min(-(-missing_count // settings.nodes), node_budget // settings.nodes)
+
+    spare = [allocation for allocation in pending if (missing_count := missing_count + allocation.nodes) <= 0]
+    queued = sum(allocation.state in (SUBMITTING, WAITING) for allocation in alive)
+    return Wanted(sizes[: max(0, settings.waiting - queued)], [], spare)
 
 
 def released(
@@ -88,17 +109,18 @@ def released(
     """
     widths = [width for kind, width in fitting(demand, nodes) if kind.ready]
     is_quiet = not any(kind.leased for kind in demand)  # This is certain, whereas the reports of pools are a bit old.
-    found = []
-    kept = sum(each.nodes for each in alive if not each.reason)
-    for each in (it for it in alive if it.tag in idle_ms and not it.reason):
-        is_in_the_way = widths and (
-            (is_quiet and min(widths) > each.nodes) or min(idle_ms[each.tag], unused_ms) >= UNUSED_MS
+
+    releasable = []
+    retained_nodes = sum(allocation.nodes for allocation in alive if not allocation.reason)
+    for allocation in (candidate for candidate in alive if candidate.tag in idle_ms and not candidate.reason):
+        is_blocking = widths and (
+            (is_quiet and min(widths) > allocation.nodes) or min(idle_ms[allocation.tag], unused_ms) >= UNUSED_MS
         )
-        is_over = idle_ms[each.tag] >= max(settings.idle_ms, 0 if is_quiet else UNUSED_MS)
-        if is_in_the_way or (is_over and kept - each.nodes >= settings.min_nodes):
-            found.append(each)
-            kept -= each.nodes
-    return found
+        is_idle_too_long = idle_ms[allocation.tag] >= max(settings.idle_ms, 0 if is_quiet else UNUSED_MS)
+        if is_blocking or (is_idle_too_long and retained_nodes - allocation.nodes >= settings.min_nodes):
+            releasable.append(allocation)
+            retained_nodes -= allocation.nodes
+    return releasable
 
 
 class Pool(NamedTuple):
@@ -110,42 +132,49 @@ class Pool(NamedTuple):
 
 
 def arranged(
-    usable: Sequence[int], pools: Sequence[Pool], kinds: Sequence[tuple[KindDemand, int]]
+    usable_nodes: Sequence[int], pools: Sequence[Pool], kinds: Sequence[tuple[KindDemand, int]]
 ) -> tuple[list[tuple[int, ...]], list[Pool]]:
     """Return the nodes of each pool that an allocation should start, and the pools that should finish and exit."""
-    staying = sorted((each for each in pools if not each.is_leaving), key=lambda each: not each.is_busy)
-    sizes = Counter(len(each.nodes) for each in staying)
-    missing = list[int]()
-    room = len(usable)
+    unassigned = sorted((pool for pool in pools if not pool.is_leaving), key=lambda pool: not pool.is_busy)
+    sizes = Counter(len(pool.nodes) for pool in unassigned)
+    missing_widths = list[int]()
+    capacity = len(usable_nodes)
+
     ready = Counter[int]()
     leased = Counter[int]()
     for kind, width in kinds:
         ready[width] += kind.ready
         leased[width] += kind.leased
+
     # Running wide calls keep their pools. Other allocations may hold some of the leased calls.
-    for width, count in [*((it, min(leased[it], sizes[it])) for it in leased), *ready.items()]:
-        for _ in range(min(count, room // width) if width > 1 else 0):
-            room -= width
-            if (own := next((each for each in staying if len(each.nodes) == width), None)) is None:
-                missing.append(width)
+    for width, count in [*((size, min(leased[size], sizes[size])) for size in leased), *ready.items()]:
+        for _ in range(min(count, capacity // width) if width > 1 else 0):
+            capacity -= width
+            if (existing_pool := next((pool for pool in unassigned if len(pool.nodes) == width), None)) is None:
+                missing_widths.append(width)
             else:
-                staying.remove(own)
-    free = [node for node in usable if not any(node in each.nodes for each in pools)]
-    retire = [each for each in staying if len(each.nodes) > 1 and ready[1]]
-    coming = len(free) + sum(len(each.nodes) for each in pools if each.is_leaving or each in retire)
+                unassigned.remove(existing_pool)
+
+    free_nodes = [node for node in usable_nodes if not any(node in pool.nodes for pool in pools)]
+    to_retire = [pool for pool in unassigned if len(pool.nodes) > 1 and ready[1]]
+    available_soon = len(free_nodes) + sum(len(pool.nodes) for pool in pools if pool.is_leaving or pool in to_retire)
     # A node that has become idle replaces a node whose pool was told to leave, but still runs a long call.
-    if len(free) + sum(len(it.nodes) for it in pools if not it.is_busy and (it.is_leaving or it in staying)) >= sum(
-        missing
-    ):
-        coming -= sum(len(each.nodes) for each in pools if each.is_busy and (each.is_leaving or each in retire))
-    for each in reversed(staying):
-        if coming < sum(missing) and each not in retire:
-            retire.append(each)
-            coming += len(each.nodes)
-    start = []
-    for width in [*missing]:
-        if width <= len(free):
-            start.append(tuple(free[:width]))
-            free = free[width:]
-            missing.remove(width)
-    return [*start, *((node,) for node in free[sum(missing) :])], retire
+    if len(free_nodes) + sum(
+        len(pool.nodes) for pool in pools if not pool.is_busy and (pool.is_leaving or pool in unassigned)
+    ) >= sum(missing_widths):
+        available_soon -= sum(
+            len(pool.nodes) for pool in pools if pool.is_busy and (pool.is_leaving or pool in to_retire)
+        )
+
+    for pool in reversed(unassigned):
+        if available_soon < sum(missing_widths) and pool not in to_retire:
+            to_retire.append(pool)
+            available_soon += len(pool.nodes)
+
+    to_start = []
+    for width in [*missing_widths]:
+        if width <= len(free_nodes):
+            to_start.append(tuple(free_nodes[:width]))
+            free_nodes = free_nodes[width:]
+            missing_widths.remove(width)
+    return [*to_start, *((node,) for node in free_nodes[sum(missing_widths) :])], to_retire

@@ -52,18 +52,19 @@ class _Child:
 
 
 class Lead:
-    """The pools of the batch job `tag`, which has the nodes `own`. Call `turn` several times a second."""
+    """The pools of the batch job `tag`, which has the nodes `job_nodes`. Call `turn` several times a second."""
 
-    def __init__(self, run: Run, client: Client, tag: str, own: list[Node]) -> None:
+    def __init__(self, run: Run, client: Client, tag: str, job_nodes: list[Node]) -> None:
         self._run = run
         self._client = client
         self._tag = tag
-        self._own = own
+        self._own = job_nodes
         self._table, self._log = client.table(TABLE), run.log_of(tag)
         self._children: list[_Child] = []
-        self._usable = [*range(len(own))]
+        self._usable = [*range(len(job_nodes))]
         self.error = ""  # why the latest node was given up
         self._explain_s = math.inf  # when to tell the program that an MPI call is waiting for other calls
+
         self._environment = {
             name: value for name, value in os.environ.items() if not (_OF_A_STEP.match(name) or OF_A_RANK.match(name))
         }
@@ -72,58 +73,65 @@ class Lead:
         if "SLURM_GPUS_ON_NODE" in os.environ and (variable := gpus_of(os.environ)[0]) in os.environ:
             self._of_wide_pools[OF_FIRST_HOST + variable] = self._of_wide_pools.pop(variable)
         with suppress(ManagerFailed):  # If srun does not work, the start of the first pool says why.
-            if len(own) > 1 and not is_in_step(os.environ) and not run.manager.pools_hold_cpus(run_program):
+            if len(job_nodes) > 1 and not is_in_step(os.environ) and not run.manager.pools_hold_cpus(run_program):
                 self._environment[HOLDS_NO_CPUS] = "1"
-        cpus = min(each.cpus for each in own)
-        ranks = sum(run.settings.ranks or each.cpus for each in own)
-        self._nodes = Nodes(Room(run.settings.ranks or cpus, cpus), len(own), ranks=ranks)
+
+        cpus = min(node.cpus for node in job_nodes)
+        ranks = sum(run.settings.ranks or node.cpus for node in job_nodes)
+        self._nodes = Nodes(Room(run.settings.ranks or cpus, cpus), len(job_nodes), ranks=ranks)
 
     @property
     def is_over(self) -> bool:
         return not self._children and not self._usable
 
     def turn(self) -> None:
-        for child in [each for each in self._children if each.process.poll() is not None]:
+        for child in [child for child in self._children if child.process.poll() is not None]:
             self._children.remove(child)
             self._exited(child)
+
         kinds = fitting(self._client.demand(FUNCTIONS_QUEUE), self._nodes)
         if self.error and any(kind.ready and width > len(self._usable) for kind, width in kinds):
             self._report(self.error, len(self._usable) + 1)
-        busy = self._busy_nodes() if any(width > 1 for _, width in kinds) else set()
-        pools = {Pool(it.nodes, not busy.isdisjoint(it.nodes), it.is_leaving): it for it in self._children}
-        start, retire = arranged(self._usable, [*pools], kinds)
-        for pool in retire:
+
+        busy_nodes = self._busy_nodes() if any(width > 1 for _, width in kinds) else set()
+        pools = {
+            Pool(child.nodes, not busy_nodes.isdisjoint(child.nodes), child.is_leaving): child
+            for child in self._children
+        }
+        to_start, to_retire = arranged(self._usable, [*pools], kinds)
+        for pool in to_retire:
             self._order(pools[pool], RETIRE)
-        for nodes in start:
+        for nodes in to_start:
             self._start(nodes)
+
         width = next((width for kind, width in kinds if kind.ready), 0)
-        if not 1 < width <= len(self._usable) or not any(it.is_busy and it.is_leaving for it in pools):
+        if not 1 < width <= len(self._usable) or not any(pool.is_busy and pool.is_leaving for pool in pools):
             self._explain_s = time.monotonic() + QUIET_S
         elif time.monotonic() > self._explain_s:
             self._explain_s = math.inf
             self._report(f"waiting for {width} nodes: an MPI call starts when the calls on them have finished", 0)
 
-    def stop(self, patience_s: float) -> None:
-        """Let the running calls save their state, and wait at most `patience_s` for the pools to exit."""
+    def stop(self, timeout_s: float) -> None:
+        """Let the running calls save their state, and wait at most `timeout_s` for the pools to exit."""
         with suppress(PenstockError):
             for child in self._children:
                 self._order(child, STOP)
-        self.wait(patience_s)
+        self.wait(timeout_s)
         for child in self._children:
             child.process.terminate()
 
-    def wait(self, patience_s: float) -> bool:
-        """Return whether all pools exit within `patience_s`."""
-        end_s = time.monotonic() + patience_s
-        while any(each.process.poll() is None for each in self._children):
+    def wait(self, timeout_s: float) -> bool:
+        """Return whether all pools exit within `timeout_s`."""
+        end_s = time.monotonic() + timeout_s
+        while any(child.process.poll() is None for child in self._children):
             if time.monotonic() >= end_s:
                 return False
             time.sleep(0.01)
         return True
 
     def _busy_nodes(self) -> set[int]:
-        pools = (each for each in self._client.pools() if each.name == f"{NAME}/{self._tag}" and each.in_hand)
-        hosts = {host.partition(".")[0] for each in pools for host in each.hosts or [each.host]}
+        pools = (pool for pool in self._client.pools() if pool.name == f"{NAME}/{self._tag}" and pool.in_hand)
+        hosts = {host.partition(".")[0] for pool in pools for host in pool.hosts or [pool.host]}
         return {number for number, node in enumerate(self._own) if node.name.partition(".")[0] in hosts}
 
     def _order(self, child: _Child, order: str) -> None:
@@ -135,7 +143,7 @@ class Lead:
         id = secrets.token_hex(4)
         nodes = [self._own[number] for number in numbers]
         cpus = nodes[0].cpus if len(nodes) == 1 else self._nodes.room.cores
-        hosts = ",".join(f"{each.name}:{run.settings.ranks or each.cpus}" for each in nodes) if len(nodes) > 1 else ""
+        hosts = ",".join(f"{node.name}:{run.settings.ranks or node.cpus}" for node in nodes) if len(nodes) > 1 else ""
         command = [
             *python_command(),
             "-P",
@@ -147,6 +155,7 @@ class Lead:
             str(cpus),
             hosts,
         ]
+
         if not hosts and run.settings.manager == "pbs":  # pbsdsh passes on neither variables nor the directory.
             write_private(exports := run.directory / f"environment-{id}", exports_of(self._environment))
             command = [
@@ -157,8 +166,9 @@ class Lead:
                 os.getcwd(),
                 *command,
             ]
+
         with self._log.open("ab") as log:
-            start = log.tell()
+            log_start = log.tell()
             process = subprocess.Popen(
                 command if hosts else ["env", *nodes[0].launcher, *command],  # With `env`, a missing srun is logged.
                 env=self._environment_of(nodes) if hosts else self._environment,
@@ -166,24 +176,25 @@ class Lead:
                 stdout=log,
                 stderr=log,
             )
-        self._children.append(_Child(id, numbers, process, start))
+        self._children.append(_Child(id, numbers, process, log_start))
 
     def _environment_of(self, nodes: list[Node]) -> dict[str, str]:
         """Return the variables of a pool on several nodes, whose MPI launcher calls srun itself."""
         if nodes[0].gpus is None:
             return self._of_wide_pools
-        kept = {name: value for name, value in self._of_wide_pools.items() if not OF_GPUS.fullmatch(name)}
-        return kept | {"SLURM_GRES": gres_of(min(each.gpus or 0 for each in nodes))}
+        environment = {name: value for name, value in self._of_wide_pools.items() if not OF_GPUS.fullmatch(name)}
+        return environment | {"SLURM_GRES": gres_of(min(node.gpus or 0 for node in nodes))}
 
     def _exited(self, child: _Child) -> None:
         """Decide whether the nodes of a pool get new pools. They do, unless its time is up or it cannot start."""
         if child.is_leaving:
             return
+
         names = ", ".join(self._own[number].name for number in child.nodes)
-        printed = last_lines(self._log, child.log_start)
+        log_tail = last_lines(self._log, child.log_start)
         has_died = self._run.settings.manager == "pbs" and self._table.get(f"ended/{child.id}") is None
         if self._table.get(f"ready/{child.id}") is None:
-            text = f"the pool on {names} has not started. {self._log} ends with:\n{printed}"
+            text = f"the pool on {names} has not started. {self._log} ends with:\n{log_tail}"
             if len(child.nodes) > 1:
                 self._report(text, 2)
                 time.sleep(1.0)  # The program needs a moment to cancel these calls.
@@ -192,7 +203,7 @@ class Lead:
             self._usable.remove(child.nodes[0])
             self._report(text, 0 if self._usable else 1)
         elif child.process.returncode or has_died or self._run.job:
-            self._report(f"the pool on {names} has died, and is replaced. {self._log} ends with:\n{printed}", 0)
+            self._report(f"the pool on {names} has died, and is replaced. {self._log} ends with:\n{log_tail}", 0)
         else:
             self._usable = [number for number in self._usable if number not in child.nodes]
 
@@ -206,23 +217,25 @@ def main(run: Run, tag: str) -> int:
     """Lead the pools of an allocation. Return the exit code of its batch script."""
     if run.settings.setup:
         mark_variables(run.settings.setup, run.exported(), run.path)
-    own = run.own_nodes()
-    if len(own) == 1:
-        run_node_pool(run, tag, tag, own[0].cpus)
-    stops: list[int] = []
-    signal.signal(signal.SIGTERM, lambda number, frame: stops.append(number))
+    job_nodes = run.own_nodes()
+    if len(job_nodes) == 1:
+        run_node_pool(run, tag, tag, job_nodes[0].cpus)
+
+    stop_signals: list[int] = []
+    signal.signal(signal.SIGTERM, lambda number, frame: stop_signals.append(number))
     try:
         client = run.connect(f"lead of {NAME}/{tag}", REACH_S)
     except PenstockError as error:
         raise PenstockError(error.message, UNREACHABLE if error.retryable else error.hint) from error
     connection_of(client).is_impatient = True
-    lead = Lead(run, client, tag, own)
+    lead = Lead(run, client, tag, job_nodes)
+
     try:
-        while not (stops or lead.is_over):
+        while not (stop_signals or lead.is_over):
             lead.turn()
             time.sleep(LOOK_S)
     finally:
-        if stops and not lead.wait(1.0):  # The batch system has usually told the pools too.
+        if stop_signals and not lead.wait(1.0):  # The batch system has usually told the pools too.
             lead.stop(GRACE_S * 2)
     return int(bool(lead.error))
 

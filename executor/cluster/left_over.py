@@ -27,14 +27,17 @@ def cancel_left_over(study: Path) -> None:
     for name, manager in MANAGERS.items():
         files = [*(study / ALLOCATIONS).glob(f"*.{name}")]
         # A copy of a study must not cancel the jobs of the original.
-        own = {job_name(file.stem): "" for file in files if file.read_text() == _identity(study)}
+        our_jobs = {job_name(file.stem): "" for file in files if file.read_text() == _identity(study)}
         try:
-            if own and shutil.which(manager.CANCEL):
-                cancel(manager, [it.job for it in manager.listing(run_program, own).values() if it.state != ENDED])
+            if our_jobs and shutil.which(manager.CANCEL):
+                cancel(
+                    manager,
+                    [listed.job for listed in manager.listing(run_program, our_jobs).values() if listed.state != ENDED],
+                )
         except ManagerFailed as error:
-            log.warning("the batch jobs %s may still exist: %s", ", ".join(own), error.message)
+            log.warning("the batch jobs %s may still exist: %s", ", ".join(our_jobs), error.message)
             continue
-        if not own or shutil.which(manager.CANCEL):
+        if not our_jobs or shutil.which(manager.CANCEL):
             for file in files:
                 file.unlink()
 

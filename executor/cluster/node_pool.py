@@ -46,17 +46,18 @@ def run_node_pool(run: Run, tag: str, id: str, cpus: int, hosts: str = "") -> No
     pass_on_options()
     sys.path[:] = path_after_setup(run.path)
     os.environ[LOG_FILE] = str(run.log_of(tag))
-    usual = tempfile.gettempdir()
+    default_temp = tempfile.gettempdir()
     directory = tempfile.tempdir = tempfile.mkdtemp(
-        prefix="penstock-", dir=usual if len(usual) <= PATH_BYTES_MAX else "/tmp"
+        prefix="penstock-", dir=default_temp if len(default_temp) <= PATH_BYTES_MAX else "/tmp"
     )
+
     settings = run.settings
     status = 1
     config = PoolConfig(
         run.endpoint,
         (),
         "",
-        sum(int(each.rpartition(":")[2]) for each in hosts.split(",")) if hosts else settings.ranks or cpus,
+        sum(int(host.rpartition(":")[2]) for host in hosts.split(",")) if hosts else settings.ranks or cpus,
         state_dir=Path(directory, "pools"),
         name=f"{NAME}/{tag}",
         env={name: os.environ[name] for name in ("PENSTOCK_ENDPOINT",) if name in os.environ},
@@ -69,15 +70,17 @@ def run_node_pool(run: Run, tag: str, id: str, cpus: int, hosts: str = "") -> No
         is_private=bool(run.job),
         cores=cpus,
     )
+
     fork_workers(0 if hosts else config.ranks, is_for_calls=True)
     if system.HAS_PRCTL:
         program_runner.adopt_orphans()
+
     try:
-        watch = _Watch(run, tag, id, config, directory)
-        threading.Thread(target=watch.follow, name="penstock orders", daemon=True).start()
-        status = run_and_tell(config, None, watch.started)
+        follower = _Watch(run, tag, id, config, directory)
+        threading.Thread(target=follower.follow, name="penstock orders", daemon=True).start()
+        status = run_and_tell(config, None, follower.started)
         if not status and settings.manager == "pbs" and not run.job and id != tag:
-            watch.note_end()
+            follower.note_end()
     except PenstockError as error:
         sys.stderr.write(f"penstock: the pool on {os.uname().nodename} cannot start: {error}\n")
     _exit(directory, status)
@@ -112,14 +115,15 @@ class _Watch:
     def follow(self) -> None:
         table = self._client.table(TABLE)
         config = self._config
-        has_told = False
+        has_reported_ready = False
         try:
             while True:
-                time.sleep(LOOK_S) if has_told else self._is_ready.wait(LOOK_S)
-                if self._supervisor is not None and not has_told:
+                time.sleep(LOOK_S) if has_reported_ready else self._is_ready.wait(LOOK_S)
+                if self._supervisor is not None and not has_reported_ready:
                     room = None if config.hosts else resources_of(config, os.environ).room(config.ranks)
                     for name in {self._tag, self._id}:
-                        has_told = bool(table.put(f"ready/{name}", room and [*room[:4]]))
+                        has_reported_ready = bool(table.put(f"ready/{name}", room and [*room[:4]]))
+
                 order = (row := table.get(f"orders/{self._id}")) and row.value
                 if order == STOP and not (self._supervisor and self._supervisor.is_stopped):
                     os.kill(os.getpid(), signal.SIGTERM)

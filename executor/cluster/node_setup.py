@@ -33,31 +33,34 @@ _READS: Final = re.compile(r"(?:os\.)?(?:environ\[|environ\.get\(|getenv\()'(\w+
 
 def digest_of_setup(setup: str) -> str:
     """Return the digest of some shell commands, of the files that they `source`, and of the variables that they use."""
-    whole = "\n".join(_with_sourced(setup, dict(os.environ), set()))
+    full_text = "\n".join(_with_sourced(setup, dict(os.environ), set()))
     # Files such as a virtual environment's `activate` also test many variables that do not matter.
-    used = re.findall(r"\$\{?(\w+)", "\n".join([setup, *re.findall(r"(?m)^export \w+=.*", whole)]))
+    used_names = re.findall(r"\$\{?(\w+)", "\n".join([setup, *re.findall(r"(?m)^export \w+=.*", full_text)]))
     values = [
-        os.environ.get(name) for name in used if not VOLATILE.match(name) and name not in _EXTENDED.findall(whole)
+        os.environ.get(name)
+        for name in used_names
+        if not VOLATILE.match(name) and name not in _EXTENDED.findall(full_text)
     ]
-    return digest_of_text(repr([whole, values])).hex()
+    return digest_of_text(repr([full_text, values])).hex()
 
 
 def warn_of_early_reads(setup: str) -> None:
     """Warn about each variable that `setup` may set, but that the script reads or sets itself."""
-    whole = "\n".join(_with_sourced(setup, dict(os.environ), set()))
+    full_text = "\n".join(_with_sourced(setup, dict(os.environ), set()))
     for text in script_texts():
         with suppress(SyntaxError, ValueError):  # A notebook's cell may have a mistake.
-            stores = (it for it in ast.walk(ast.parse(text)) if isinstance(getattr(it, "ctx", None), ast.Store))
-            for name in (found[1] for it in stores if (found := _READS.match(ast.unparse(it)))):
-                if name not in _EXTENDED.findall(whole) and re.search(rf"\b{name}=", whole):
+            stores = (node for node in ast.walk(ast.parse(text)) if isinstance(getattr(node, "ctx", None), ast.Store))
+            for name in (match[1] for node in stores if (match := _READS.match(ast.unparse(node)))):
+                if name not in _EXTENDED.findall(full_text) and re.search(rf"\b{name}=", full_text):
                     warn_once(
                         f"both the script and `setup` set {name}: calls get the script's value only once it changes"
                     )
-            reads = (it for it in top_level(ast.parse(text)) if isinstance(it, ast.Call | ast.Subscript))
-            reads = (it for it in reads if isinstance(it, ast.Call) or isinstance(it.ctx, ast.Load))
-            for name in (found[1] for it in reads if (found := _READS.match(ast.unparse(it)))):
-                may_be_loaded = "module " in whole and name not in os.environ and not VOLATILE.match(name)
-                if may_be_loaded or re.search(rf"\b{name}=", whole):
+
+            reads = (node for node in top_level(ast.parse(text)) if isinstance(node, ast.Call | ast.Subscript))
+            reads = (node for node in reads if isinstance(node, ast.Call) or isinstance(node.ctx, ast.Load))
+            for name in (match[1] for node in reads if (match := _READS.match(ast.unparse(node)))):
+                may_be_loaded = "module " in full_text and name not in os.environ and not VOLATILE.match(name)
+                if may_be_loaded or re.search(rf"\b{name}=", full_text):
                     warn_once(f"the script reads {name} without `setup`, which applies only inside the calls")
 
 
@@ -66,15 +69,15 @@ def _with_sourced(text: str, variables: dict[str, str], seen: set[str]) -> Itera
     yield text
     inherited = dict.fromkeys(_EXTENDED.findall(text), "")  # Search paths differ between shells.
     files = [*_INSERTED.findall(text), *(pattern for _, pattern in _LOOP.findall(text))]
-    for file, name, value in [*_STEP.findall(text), *((it, "", "") for it in files)]:
-        word = _expanded(file or value, variables | inherited)
+    for file, name, value in [*_STEP.findall(text), *((pattern, "", "") for pattern in files)]:
+        expanded = _expanded(file or value, variables | inherited)
         if name:
-            variables[name] = word[:4096]
-            for path in (it for it in word.split(os.pathsep) if "/" in it and "\0" not in it):
+            variables[name] = expanded[:4096]
+            for path in (entry for entry in expanded.split(os.pathsep) if "/" in entry and "\0" not in entry):
                 if (target := os.path.realpath(path)) != os.path.abspath(path):
                     yield f"# {target}"
         if file:
-            for path in sorted(glob.glob(word)) or [word]:
+            for path in sorted(glob.glob(expanded)) or [expanded]:
                 if path not in seen and os.path.isfile(path) and os.access(path, os.R_OK):
                     seen.add(path)
                     yield from _with_sourced(os.fsdecode(Path(path).read_bytes()), variables, seen)

@@ -64,48 +64,51 @@ STOP_S: Final = SAVE_S + 2.0
 IDLE_STOP_S: Final = 12.0  # Pools without calls exit at once, unless their workers run exit handlers.
 
 
-def provide(run: Run, nodes: Nodes, endpoint: str, events: int) -> None:
-    """Serve the calls of the broker at `endpoint` until SIGTERM. The program reads news from the pipe `events`."""
-    stops: list[int] = []
-    signal.signal(signal.SIGTERM, lambda number, frame: stops.append(number))
+def provide(run: Run, nodes: Nodes, endpoint: str, events_fd: int) -> None:
+    """Serve the calls of the broker at `endpoint` until SIGTERM. The program reads news from the pipe `events_fd`."""
+    stop_signals: list[int] = []
+    signal.signal(signal.SIGTERM, lambda number, frame: stop_signals.append(number))
     with connect(endpoint, name="penstock nodes") as client:
-        news = News(client, nodes, events)
-        source = _own_job(run, client, news) if run.job else Allocations(run, client, news)
+        reporter = News(client, nodes, events_fd)
+        source = _own_job(run, client, reporter) if run.job else Allocations(run, client, reporter)
         is_idle = False
         logs = run.log_of("").parent
-        starts = {path: path.stat().st_size for path in logs.glob("*.log")}
+        log_offsets = {path: path.stat().st_size for path in logs.glob("*.log")}
+
         try:
-            while not stops:
+            while not stop_signals:
                 source.turn()
-                news.turn()
+                reporter.turn()
                 time.sleep(FIRST_LOOK_S if isinstance(source, Allocations) and not source.alive else LOOK_S)
-            is_idle = not any(each.leased for each in client.list_queues())
+            is_idle = not any(queue.leased for queue in client.list_queues())
         finally:
             source.stop(IDLE_STOP_S if is_idle else STOP_S)
-            if cut := [it for it in logs.glob("*.log") if UNFINISHED in last_lines(it, starts.get(it, 0))]:
-                news.note(f"{UNFINISHED} in time, so its output may be incomplete: see {min(cut)}")
+            if incomplete_logs := [
+                path for path in logs.glob("*.log") if UNFINISHED in last_lines(path, log_offsets.get(path, 0))
+            ]:
+                reporter.note(f"{UNFINISHED} in time, so its output may be incomplete: see {min(incomplete_logs)}")
 
 
-def _own_job(run: Run, client: Client, news: News) -> lead.Lead:
+def _own_job(run: Run, client: Client, reporter: News) -> lead.Lead:
     with suppress(ManagerFailed):  # Without the end, calls are only not told to save their state before it.
         if "SLURM_JOB_END_TIME" not in os.environ and (end := run.manager.own_end(run_program, run.job)):
             os.environ.setdefault("PENSTOCK_ENDS", end)
-    own = run.own_nodes()
-    if len(counts := {each.gpus or 0 for each in own}) > 1:
-        news.note(
-            f"the nodes of this job have {min(counts)} to {max(counts)} GPUs, but all get the same number of workers: "
-            "request the GPUs with --gpus-per-node to give each call one GPU"
+    job_nodes = run.own_nodes()
+    if len(gpu_counts := {node.gpus or 0 for node in job_nodes}) > 1:
+        reporter.note(
+            f"the nodes of this job have {min(gpu_counts)} to {max(gpu_counts)} GPUs, but all get the same number of "
+            "workers: request the GPUs with --gpus-per-node to give each call one GPU"
         )
-    return lead.Lead(run, client, f"job-{run.job}", own)
+    return lead.Lead(run, client, f"job-{run.job}", job_nodes)
 
 
 class News:
     """Tells the program about its nodes. `nodes` gains what the first pool reports about its node."""
 
-    def __init__(self, client: Client, nodes: Nodes, events: int) -> None:
+    def __init__(self, client: Client, nodes: Nodes, events_fd: int) -> None:
         self.nodes = nodes
         self._client = client
-        self._events = events
+        self._events = events_fd
         self._table = client.create_table(TABLE, exist_ok=True)
         self._has_room = False
         self._refused_s = 0.0
@@ -124,10 +127,15 @@ class News:
             self._table.delete(row.key)
             text, width = row.value
             self.error(text, "", width) if width else self.note(text)
-        if not self._has_room and (room := next((it.value for it in self._table.scan("ready/") if it.value), None)):
-            known = self.nodes.room
-            self._has_room, self.nodes = True, self.nodes._replace(room=Room(*room)._replace(time_ms=known.time_ms))
+
+        if not self._has_room and (room := next((row.value for row in self._table.scan("ready/") if row.value), None)):
+            known_room = self.nodes.room
+            self._has_room, self.nodes = (
+                True,
+                self.nodes._replace(room=Room(*room)._replace(time_ms=known_room.time_ms)),
+            )
             self._send()
+
         ready = [kind for kind in self._client.demand(FUNCTIONS_QUEUE) if kind.ready]
         if len(fitting(ready, self.nodes)) < len(ready) and time.monotonic() > self._refused_s + 1:
             self._refused_s = time.monotonic()
@@ -144,11 +152,11 @@ class News:
 class Allocations:
     """The allocations of a program on a login node. Call `turn` several times a second."""
 
-    def __init__(self, run: Run, client: Client, news: News) -> None:
+    def __init__(self, run: Run, client: Client, reporter: News) -> None:
         self.alive: list[Allocation] = []
         self._run = run
         self._client = client
-        self._news = news
+        self._news = reporter
         self._manager = run.manager
         self._learned = Learned()
         self._measured: set[str] = set()  # the tags of the allocations that were compared with their partition
@@ -167,87 +175,119 @@ class Allocations:
         if self.alive:
             for pool in self._client.pools():
                 pools.setdefault(pool.name.removeprefix(f"{NAME}/"), []).append(pool)
+
         seen = Seen(now_ms, self._listing(pools, now_ms), pools, demand)
         self._follow(seen)
         self._learned = with_running(self._learned, seen)
+
         ranks, cores, gpus, memory_bytes, _ = nodes.room
         settings = replace(self._run.settings, ranks=ranks, cpus=cores, gpus=gpus or 0, memory_bytes=memory_bytes)
-        submit, in_the_way, spare = wanted(settings, nodes, self._learned, self.alive, seen)
-        idle = [tag for tag, some in pools.items() if all(it.phase == "ready" and not it.in_hand for it in some)]
+        sizes, blocking, spare = wanted(settings, nodes, self._learned, self.alive, seen)
+
+        idle_tags = [
+            tag
+            for tag, tag_pools in pools.items()
+            if all(pool.phase == "ready" and not pool.in_hand for pool in tag_pools)
+        ]
         is_waiting = any(kind.ready for kind, _ in fitting(demand, nodes))
-        work = {tag: sum(it.done + it.failed for it in pools[tag]) for tag in idle}
-        ages = self._ages([*work.items(), *spare, *["calls"] * is_waiting], now_ms)
-        idle_ms = {tag: ages[tag, done] for tag, done in work.items()}
+        finished_counts = {tag: sum(pool.done + pool.failed for pool in pools[tag]) for tag in idle_tags}
+        ages = self._ages([*finished_counts.items(), *spare, *["calls"] * is_waiting], now_ms)
+        idle_ms = {tag: ages[tag, done] for tag, done in finished_counts.items()}
+
         unused = released(settings, nodes, self.alive, idle_ms, ages.get("calls", 0), demand)
-        self._cancel([*in_the_way, *(each for each in spare if ages[each] >= SPARE_MS), *unused])
+        self._cancel([*blocking, *(allocation for allocation in spare if ages[allocation] >= SPARE_MS), *unused])
         if not self._unlisted:
-            for size in submit:
+            for size in sizes:
                 if now_ms >= self._next_ms.get(size, 0):
                     self._submit(size, now_ms)
+
         if ages.get("calls", 0) >= QUIET_MS:
             self._explain(demand, now_ms, is_fresh=seen.listing is not None)
 
-    def stop(self, patience_s: float) -> None:
-        """Cancel all allocations, and give their calls `patience_s` to save their state."""
+    def stop(self, timeout_s: float) -> None:
+        """Cancel all allocations, and give their calls `timeout_s` to save their state."""
         cancel_left_over(self._run.study)
-        end_s = time.monotonic() + patience_s
+        end_s = time.monotonic() + timeout_s
         while self.alive and time.monotonic() < end_s and self._client.pools():
             time.sleep(FIRST_LOOK_S)
 
     def _ages(self, conditions: Sequence[object], now_ms: int) -> dict[object, int]:
-        self._since_ms = {each: self._since_ms.get(each, now_ms) for each in conditions}
-        return {each: now_ms - since_ms for each, since_ms in self._since_ms.items()}
+        self._since_ms = {condition: self._since_ms.get(condition, now_ms) for condition in conditions}
+        return {condition: now_ms - since_ms for condition, since_ms in self._since_ms.items()}
 
     def _listing(self, pools: dict[str, list[PoolInfo]], now_ms: int) -> dict[str, Listed] | None:
         """Ask the batch system about the allocations if that is due, and otherwise return None."""
-        if (state := [(it.tag, it.state, it.reason, it.tag in pools) for it in self.alive]) != self._state:
+        if (
+            state := [
+                (allocation.tag, allocation.state, allocation.reason, allocation.tag in pools)
+                for allocation in self.alive
+            ]
+        ) != self._state:
             self._state = state
             self._changed_ms = now_ms
+
         pause_ms = min(LIST_MAX_MS, max(LIST_MIN_MS, (now_ms - self._changed_ms) // 4))
         if not self.alive or now_ms < self._listed_ms + pause_ms:
             return None
+
         self._listed_ms = now_ms
         try:
-            found = self._manager.listing(run_program, {job_name(each.tag): each.job for each in self.alive})
+            listed_jobs = self._manager.listing(
+                run_program, {job_name(allocation.tag): allocation.job for allocation in self.alive}
+            )
         except ManagerFailed as error:
             if self._unlisted != error.message:
                 self._news.note(f"no more nodes are requested until this works again: {error.message}")
             self._unlisted = error.message
             return None
         self._unlisted = ""
-        return {each.tag: found[job_name(each.tag)] for each in self.alive if job_name(each.tag) in found}
+        return {
+            allocation.tag: listed_jobs[job_name(allocation.tag)]
+            for allocation in self.alive
+            if job_name(allocation.tag) in listed_jobs
+        }
 
     def _follow(self, seen: Seen) -> None:
-        before = self.alive
+        previous = self.alive
         self.alive = []
-        for was in before:
-            self.alive.append(now := followed(was, seen.listing, seen.pools.get(was.tag, ()), seen.now_ms))
-            if now.was_ready and not was.was_ready:
-                self._proven.add(now.nodes)
-                self._failures[now.nodes] = 0
-        for was, now in zip(before, [*self.alive], strict=True):
-            if now.reason and not was.reason:
-                self._ended(now, seen.now_ms)
-                self._cancel([now] * now.is_alive)
-        self.alive = [each for each in self.alive if each.is_alive]
-        for each in [it for it in self.alive if it.state == SUBMITTING and seen.listing is not None]:
-            if seen.now_ms - each.made_ms > UNLISTED_MS:  # If the job appears after all, it is cancelled at the end.
-                self.alive.remove(each)
-                self._failed(each.nodes, self._timeout, "", seen.now_ms - PAUSE_MS, True, is_temporary=True)
-        for each in [it for it in self.alive if "PartitionNodeLimit" in it.note and it.tag not in self._measured]:
-            self._refuse_if_too_wide(each, seen.now_ms)
+        for old in previous:
+            self.alive.append(new := followed(old, seen.listing, seen.pools.get(old.tag, ()), seen.now_ms))
+            if new.was_ready and not old.was_ready:
+                self._proven.add(new.nodes)
+                self._failures[new.nodes] = 0
+
+        for old, new in zip(previous, [*self.alive], strict=True):
+            if new.reason and not old.reason:
+                self._ended(new, seen.now_ms)
+                self._cancel([new] * new.is_alive)
+        self.alive = [allocation for allocation in self.alive if allocation.is_alive]
+
+        for allocation in [
+            candidate for candidate in self.alive if candidate.state == SUBMITTING and seen.listing is not None
+        ]:
+            if (
+                seen.now_ms - allocation.made_ms > UNLISTED_MS
+            ):  # If the job appears after all, it is cancelled at the end.
+                self.alive.remove(allocation)
+                self._failed(allocation.nodes, self._timeout, "", seen.now_ms - PAUSE_MS, True, is_temporary=True)
+        for allocation in [
+            candidate
+            for candidate in self.alive
+            if "PartitionNodeLimit" in candidate.note and candidate.tag not in self._measured
+        ]:
+            self._refuse_if_too_wide(allocation, seen.now_ms)
 
     def _refuse_if_too_wide(self, allocation: Allocation, now_ms: int) -> None:
         """Give up a job that is larger than its partition. Slurm gives the same reason if nodes are only down."""
         self._measured.add(allocation.tag)
         try:
-            most = self._manager.most_nodes(run_program, allocation.job)
+            max_nodes = self._manager.most_nodes(run_program, allocation.job)
         except ManagerFailed as error:
             self._news.note(error.message)
             return
-        if most is not None and most < allocation.nodes and not allocation.reason:
+        if max_nodes is not None and max_nodes < allocation.nodes and not allocation.reason:
             self._cancel([allocation])
-            text = f"a job of {allocation.nodes} nodes can never start, because its partition allows {most}"
+            text = f"a job of {allocation.nodes} nodes can never start, because its partition allows {max_nodes}"
             self._failed(allocation.nodes, text, "use fewer ranks or nodes, more cpus, or another partition", now_ms)
 
     def _ended(self, allocation: Allocation, now_ms: int) -> None:
@@ -255,31 +295,37 @@ class Allocations:
         reason = allocation.reason
         log = self._run.log_of(allocation.tag)
         job = f"the {self._manager.NAME} job {allocation.job}"
-        printed = f"{log} ends with:\n{text}" if (text := last_lines(log)) else ""
+        log_text = f"{log} ends with:\n{text}" if (text := last_lines(log)) else ""
+
         if reason == REFUSED:
             self._failed(allocation.nodes, f"{job} can never start: {allocation.note}", "", now_ms)
         elif allocation.was_ready or self._news.has_started(allocation.tag):
             if reason in (FAILED, FAILED_START, NODE_LOST, PREEMPTED, CANCELLED):
-                why = f"{job} has ended ({reason.replace('_', ' ')}), and its unfinished calls start again"
-                self._news.note(f"{why}. {printed}" if reason != CANCELLED or "memory" in printed else why)
+                message = f"{job} has ended ({reason.replace('_', ' ')}), and its unfinished calls start again"
+                self._news.note(f"{message}. {log_text}" if reason != CANCELLED or "memory" in log_text else message)
         elif reason == CANCELLED:
             self._proven.add(allocation.nodes)  # Somebody has cancelled it, so the next one may well work.
             self._failed(allocation.nodes, f"{job} was cancelled before its pool had started", "", now_ms - PAUSE_MS)
         else:
-            hint = "" if printed else f"nothing was written to {log}: do the nodes see this directory?"
-            self._failed(allocation.nodes, f"no pool has started in {job}. {printed or allocation.note}", hint, now_ms)
+            hint = "" if log_text else f"nothing was written to {log}: do the nodes see this directory?"
+            self._failed(allocation.nodes, f"no pool has started in {job}. {log_text or allocation.note}", hint, now_ms)
 
     def _failed(
         self, size: int, text: str, hint: str, now_ms: int, is_submission: bool = False, is_temporary: bool = False
     ) -> None:
         """Give up the waiting calls that need an allocation of this size, unless there is still hope for them."""
         self._failures[size] += 1
-        others = [it for it in self.alive if it.nodes >= size and not it.reason and (it.started_ms or is_submission)]
-        if others or ((is_temporary or size in self._proven) and self._failures[size] < FAILURES_MAX):
+        alternatives = [
+            allocation
+            for allocation in self.alive
+            if allocation.nodes >= size and not allocation.reason and (allocation.started_ms or is_submission)
+        ]
+        if alternatives or ((is_temporary or size in self._proven) and self._failures[size] < FAILURES_MAX):
             self._next_ms[size] = now_ms + (PAUSE_MS << min(self._failures[size] - 1, 4))
-            if self._failures[size] == 1 or not others:
+            if self._failures[size] == 1 or not alternatives:
                 self._news.note(text + "; trying again" * is_temporary)
             return
+
         self._failures[size], self._next_ms[size] = 0, time.time_ns() // 1_000_000 + QUIET_MS
         self._news.error(text.strip(), hint, 1 if size == self._run.settings.nodes else size)
 
@@ -288,52 +334,61 @@ class Allocations:
         manager = self._manager
         tag = secrets.token_hex(3)
         settings = replace(run.settings, nodes=size)
+
         command = shlex.join([*python_command(), "-P", "-m", lead.__name__, str(run.directory), tag])
         lines = ["#!/bin/bash", *manager.header(settings, job_name(tag), str(run.log_of(tag))), "set -e"]
         lines += [f". {shlex.quote(str(run.directory / ENVIRONMENT))}", f"cd {shlex.quote(settings.folder)}"]
         lines += [traced(settings.setup), f"export PENSTOCK_ENDS={manager.ends(settings)}"]
         lines += [manager.as_step(settings, command) if size == 1 else f"exec {command}", ""]
-        made = Allocation(tag, size, settings.time_ms, now_ms, since_ms=now_ms)
+
+        allocation = Allocation(tag, size, settings.time_ms, now_ms, since_ms=now_ms)
         remember(run.study, manager, tag)
         try:
-            made = replace(made, state=WAITING, job=manager.submit("\n".join(lines), run_program))
+            allocation = replace(allocation, state=WAITING, job=manager.submit("\n".join(lines), run_program))
         except ManagerTimedOut as error:  # The next listing shows whether the job exists.
-            made = replace(made, made_ms=time.time_ns() // 1_000_000)
+            allocation = replace(allocation, made_ms=time.time_ns() // 1_000_000)
             self._timeout = error.message
             self._news.note(f"{error.message}; checking whether the job exists")
         except ManagerFailed as error:
-            is_away = re.search("Unable to contact|standby mode|cannot connect to server", error.message) is not None
-            self._failed(size, error.message, error.hint, now_ms, is_submission=True, is_temporary=is_away)
+            is_unreachable = (
+                re.search("Unable to contact|standby mode|cannot connect to server", error.message) is not None
+            )
+            self._failed(size, error.message, error.hint, now_ms, is_submission=True, is_temporary=is_unreachable)
             return
-        self.alive.append(made)
+        self.alive.append(allocation)
         self._listed_ms = now_ms
 
     def _cancel(self, allocations: Sequence[Allocation]) -> None:
         try:
-            cancel(self._manager, [each.job for each in allocations if each.job])
+            cancel(self._manager, [allocation.job for allocation in allocations if allocation.job])
         except ManagerFailed as error:  # They are cancelled again at the end.
             self._news.note(error.message)
-        self.alive = [replace(it, reason=it.reason or IDLE) if it in allocations else it for it in self.alive]
+        self.alive = [
+            replace(allocation, reason=allocation.reason or IDLE) if allocation in allocations else allocation
+            for allocation in self.alive
+        ]
 
     def _explain(self, demand: Sequence[KindDemand], now_ms: int, is_fresh: bool) -> None:
         """Say what the calls are waiting for. `is_fresh` means that the batch system has just listed the jobs."""
         width = max(width for kind, width in fitting(demand, self._news.nodes) if kind.ready)
-        able = [each for each in self.alive if each.nodes >= width and not each.reason]
-        if any(each.state == WORKING for each in able):
+        candidates = [allocation for allocation in self.alive if allocation.nodes >= width and not allocation.reason]
+        if any(allocation.state == WORKING for allocation in candidates):
             return
-        what = "a node" if width == 1 else f"{width} nodes"
-        pending = next((each for each in able if each.state == WAITING and is_fresh), None)
-        if starting := next((each for each in able if each.state == STARTING), None):
+
+        nodes_text = "a node" if width == 1 else f"{width} nodes"
+        pending = next((allocation for allocation in candidates if allocation.state == WAITING and is_fresh), None)
+        if starting := next((allocation for allocation in candidates if allocation.state == STARTING), None):
             if now_ms - starting.started_ms < 5 * QUIET_MS:
                 return
             text = f"waiting for the pool of job {starting.job} to start; its log is {self._run.log_of(starting.tag)}"
         elif pending and (pending.note or now_ms - pending.made_ms >= QUIET_MS):
-            why = pending.note and f": {pending.note}"
-            text = f"waiting for {what}: the {self._manager.NAME} job {pending.job} is pending{why}"
-        elif not able and any(not each.reason for each in self.alive):
-            text = f"waiting for {what}: other calls still use the allocations that max_nodes allows"
+            reason = pending.note and f": {pending.note}"
+            text = f"waiting for {nodes_text}: the {self._manager.NAME} job {pending.job} is pending{reason}"
+        elif not candidates and any(not allocation.reason for allocation in self.alive):
+            text = f"waiting for {nodes_text}: other calls still use the allocations that max_nodes allows"
         else:
             return
+
         if text != self._note and now_ms - self._noted_ms >= AGAIN_MS:
             self._note = text
             self._noted_ms = now_ms

@@ -60,30 +60,37 @@ class Run:
     address: str
 
     @classmethod
-    def planned(cls, directory: Path, asked: Mapping[str, Any]) -> Run | None:
+    def planned(cls, directory: Path, request: Mapping[str, Any]) -> Run | None:
         """Check what a program has asked for, and return None if there is no batch system. Raises InvalidArgument."""
-        fields = {**asked["cluster"], "queues": (), "folder": os.getcwd()}
+        fields = {**request["cluster"], "queues": (), "folder": os.getcwd()}
         address = fields.pop("address")
-        given = fields.pop("manager")
-        around = [name for name, each in MANAGERS.items() if os.environ.get(each.JOB) and given in (None, name)]
+        manager_name = fields.pop("manager")
+        enclosing = [
+            name for name, manager in MANAGERS.items() if os.environ.get(manager.JOB) and manager_name in (None, name)
+        ]
         with suppress(InvalidArgument):
-            given = around[0] if around else given or found_manager()
+            manager_name = enclosing[0] if enclosing else manager_name or found_manager()
+
         # Inside a batch job, and without a batch system, only the settings that apply everywhere can be wrong.
-        settings = Allocator(**fields, manager=given if given and not around else "")
-        if given is None:
+        settings = Allocator(**fields, manager=manager_name if manager_name and not enclosing else "")
+        if manager_name is None:
             return None
-        check_options(MANAGERS[given], settings.options)
-        job = os.environ.get(MANAGERS[given].JOB, "")
+
+        check_options(MANAGERS[manager_name], settings.options)
+        job = os.environ.get(MANAGERS[manager_name].JOB, "")
         if settings.setup:
             os.environ[SETUP] = digest_of_setup(settings.setup)
             if job:
-                run_setup(settings.setup, asked["path"])
+                run_setup(settings.setup, request["path"])
+
         gpus = settings.gpus
         if job:
-            gpus = _gpus_each(MANAGERS[given].own_nodes(run_program, os.environ) if given == "slurm" else [])
+            gpus = _gpus_each(
+                MANAGERS[manager_name].own_nodes(run_program, os.environ) if manager_name == "slurm" else []
+            )
         fields |= {"cpus": 1} if job else {}
-        settings = Allocator(**fields | {"ranks": settings.ranks or gpus or None}, manager=given)
-        run = cls(directory, settings, job, asked["path"], asked["jobs_per_process"], address)
+        settings = Allocator(**fields | {"ranks": settings.ranks or gpus or None}, manager=manager_name)
+        run = cls(directory, settings, job, request["path"], request["jobs_per_process"], address)
         _ = run.listen
         return run
 
@@ -108,13 +115,13 @@ class Run:
     @property
     def listen(self) -> Endpoint:
         """The endpoint on which the broker listens for the nodes. Raises InvalidArgument."""
-        place = self.address if re.search(r":\d+$", self.address) else f"{self.address or '0.0.0.0'}:{ANY_PORT}"
-        return parse(to_listen(f"tcp://{place}", "address"))
+        address = self.address if re.search(r":\d+$", self.address) else f"{self.address or '0.0.0.0'}:{ANY_PORT}"
+        return parse(to_listen(f"tcp://{address}", "address"))
 
     def exported(self) -> dict[str, str]:
         """Return the variables that an allocation gets from the program."""
-        words = shlex.split(os.fsdecode((self.directory / ENVIRONMENT).read_bytes()))
-        return {name: value for name, _, value in (word.partition("=") for word in words[1::2])}
+        tokens = shlex.split(os.fsdecode((self.directory / ENVIRONMENT).read_bytes()))
+        return {name: value for name, _, value in (assignment.partition("=") for assignment in tokens[1::2])}
 
     def log_of(self, tag: str) -> Path:
         return self.study / LOGS / f"{tag}.log"
@@ -125,7 +132,9 @@ class Run:
     def own_nodes(self) -> list[Node]:
         """Return the nodes of the batch job that this process is in. Raises ManagerFailed."""
         nodes = self.manager.own_nodes(run_program, os.environ)
-        return nodes if self.job or not self.settings.cpus else [it._replace(cpus=self.settings.cpus) for it in nodes]
+        return (
+            nodes if self.job or not self.settings.cpus else [node._replace(cpus=self.settings.cpus) for node in nodes]
+        )
 
     def nodes(self) -> Nodes:
         """Return what is known about the nodes before any pool has started. Raises ManagerFailed."""
@@ -135,13 +144,14 @@ class Run:
             time_ms = settings.time_ms - settings.save_ms - STARTED_MS
             gpus = settings.gpus // ranks * ranks if ranks else settings.gpus
             return Nodes(Room(ranks, settings.cpus, gpus, settings.memory_bytes, time_ms), settings.max_nodes)
-        own = self.own_nodes()
-        cpus = min(each.cpus for each in own)
+
+        job_nodes = self.own_nodes()
+        cpus = min(node.cpus for node in job_nodes)
         ranks = settings.ranks or cpus
-        is_here = "SLURMD_NODENAME" in os.environ or settings.manager == "pbs"
-        gpus = _gpus_each(own) // ranks * ranks
-        room = Room(ranks, cpus, *((gpus, memory_of(os.environ)) if is_here else ()))
-        return Nodes(room, len(own), True, sum(settings.ranks or each.cpus for each in own))
+        is_on_node = "SLURMD_NODENAME" in os.environ or settings.manager == "pbs"
+        gpus = _gpus_each(job_nodes) // ranks * ranks
+        room = Room(ranks, cpus, *((gpus, memory_of(os.environ)) if is_on_node else ()))
+        return Nodes(room, len(job_nodes), True, sum(settings.ranks or node.cpus for node in job_nodes))
 
     def write(self, keys: Keys, port: str) -> None:
         """Write the files that the nodes need, once the broker listens at `port`."""
@@ -149,12 +159,12 @@ class Run:
         address = Address("", {str(Endpoint(host, port)): keys.own.public for host in hosts})
         fields = {name: value for name, value in vars(self).items() if name != "directory"}
         # The calls get the program's own PENSTOCK variables, as they do with `Executor.local`.
-        own = {name: value for name, value in os.environ.items() if name.startswith("PENSTOCK_")}
+        penstock_variables = {name: value for name, value in os.environ.items() if name.startswith("PENSTOCK_")}
         for name, text in (
             (_KEY, str(Token(address, keys.pools.secret))),
             (READERS_KEY, str(Token(address, keys.readers.secret))),
             (_SETTINGS, json.dumps(fields | {"settings": self.settings.to_row()})),
-            (ENVIRONMENT, exports_of(passed_on(os.environ) | own)),
+            (ENVIRONMENT, exports_of(passed_on(os.environ) | penstock_variables)),
         ):
             write_private(self.directory / name, text)
         self.log_of("").parent.mkdir(exist_ok=True)
@@ -169,7 +179,7 @@ class Keys:
 
 def _gpus_each(nodes: list[Node]) -> int:
     """Return the number of GPUs that every node of this batch job has, apart from nodes without any."""
-    return min((each.gpus for each in nodes if each.gpus), default=len(gpus_of(os.environ)[1]))
+    return min((node.gpus for node in nodes if node.gpus), default=len(gpus_of(os.environ)[1]))
 
 
 def exports_of(environment: Mapping[str, str]) -> str:
@@ -193,7 +203,7 @@ def last_lines(path: Path, start: int = 0) -> str:
 
 def _own_addresses() -> list[str]:
     """Return this machine's name and its IPv4 addresses. On a cluster with several networks, only some may work."""
-    printed = ""
+    output = ""
     with suppress(OSError):
-        printed = subprocess.run(["hostname", "-I"], capture_output=True, text=True, check=False).stdout
-    return [socket.gethostname(), *re.findall(r"(?<!\S)\d+\.\d+\.\d+\.\d+(?!\S)", printed)]
+        output = subprocess.run(["hostname", "-I"], capture_output=True, text=True, check=False).stdout
+    return [socket.gethostname(), *re.findall(r"(?<!\S)\d+\.\d+\.\d+\.\d+(?!\S)", output)]

@@ -49,35 +49,42 @@ def traced(setup: str) -> str:
 
 def run_setup(setup: str, path: list[str]) -> None:
     """Run `setup` in the program's own batch job, and take over its variables. Raises InvalidArgument if it fails."""
-    before = dict(os.environ)
+    old_environment = dict(os.environ)
     with TemporaryFile() as file:
         report = f"import json, os; os.write({file.fileno()}, json.dumps(dict(os.environ)).encode())"
         script = f"set -e\n{traced(setup)}\nexec {shlex.join([sys.executable, '-I', '-S', '-c', report])}"
         # The commands are no argument, because all users can read those.
         bash = ["bash", "-c", 'eval "$(cat)"']
-        done = subprocess.run(bash, input=os.fsencode(script), stdout=2, pass_fds=[file.fileno()], check=False)
+        result = subprocess.run(bash, input=os.fsencode(script), stdout=2, pass_fds=[file.fileno()], check=False)
         file.seek(0)
-        if not (found := file.read()):
-            raise InvalidArgument(f"setup has exited with code {done.returncode}", "its output is on stderr")
+        if not (output := file.read()):
+            raise InvalidArgument(f"setup has exited with code {result.returncode}", "its output is on stderr")
+
     os.environ.clear()
-    os.environ.update(json.loads(found))
-    mark_variables(setup, before, path)
+    os.environ.update(json.loads(output))
+    mark_variables(setup, old_environment, path)
 
 
-def mark_variables(setup: str, before: Mapping[str, str], path: list[str]) -> None:
+def mark_variables(setup: str, old_environment: Mapping[str, str], path: list[str]) -> None:
     """Tell the workers what `setup` has changed, since the program cannot check that. `path` is its `sys.path`."""
-    files = [(kind, name, state_of(kind, name)) for kind, name in sorted({*_files_used(setup, before)})]
+    files = [(kind, name, state_of(kind, name)) for kind, name in sorted({*_files_used(setup, old_environment)})]
     only_assigns = all(map(_ASSIGNS.fullmatch, re.split(r"[;\n]", setup)))
     os.environ[SETUP_FILES] = (
         "" if only_assigns else Record((*files,), "", socket.gethostname(), "", False).pack().hex()
     )
-    changed = (item for item in os.environ.items() if item[0] != SETUP and before.get(item[0]) != item[1])
+
+    changed = (item for item in os.environ.items() if item[0] != SETUP and old_environment.get(item[0]) != item[1])
     os.environ[OF_SETUP] = " ".join(digest_of_variable(*item).hex() for item in changed)
-    os.environ[PATH_BEFORE] = before.get("PATH", "")
-    os.environ[LIBRARY_PATH_BEFORE] = before.get("LD_LIBRARY_PATH", "")
-    old = _entries(before.get("PYTHONPATH", ""))
-    new = _entries(os.environ.get("PYTHONPATH", ""))
-    added = [it for it in new if it not in old or new.index(it) < old.index(it)]
+    os.environ[PATH_BEFORE] = old_environment.get("PATH", "")
+    os.environ[LIBRARY_PATH_BEFORE] = old_environment.get("LD_LIBRARY_PATH", "")
+
+    old_entries = _entries(old_environment.get("PYTHONPATH", ""))
+    new_entries = _entries(os.environ.get("PYTHONPATH", ""))
+    added = [
+        entry
+        for entry in new_entries
+        if entry not in old_entries or new_entries.index(entry) < old_entries.index(entry)
+    ]
     os.environ[SETUP_PATH] = os.pathsep.join(added)
     os.environ[SETUP_WARNINGS] = "".join(
         f"{text}: run the commands of `setup` before you start the script\n" for text in _conflicts(added, path)
@@ -89,30 +96,34 @@ def path_after_setup(path: list[str]) -> list[str]:
     if not os.environ.get(SETUP_PATH):
         return path
     entries = _entries(os.environ.get("PYTHONPATH", ""))
-    later = {*entries, sysconfig.get_path("stdlib")}
-    place = next((number for number, it in enumerate(path) if number and it in later), len(path))
-    return [*dict.fromkeys([*path[:place], *entries, *path[place:]])]
+    later_entries = {*entries, sysconfig.get_path("stdlib")}
+    position = next((number for number, entry in enumerate(path) if number and entry in later_entries), len(path))
+    return [*dict.fromkeys([*path[:position], *entries, *path[position:]])]
 
 
-def _files_used(setup: str, before: Mapping[str, str]) -> Iterator[tuple[int, str]]:
+def _files_used(setup: str, old_environment: Mapping[str, str]) -> Iterator[tuple[int, str]]:
     """Yield the scripts and environment modules that `setup` has loaded, and the files that select default modules."""
     paths = (os.path.join(*line.split("\t")) for line in os.environ.pop(_SOURCED, "").splitlines())
     # The scripts of the system may differ between nodes.
-    scripts = [it for it in paths if os.path.isfile(it) and is_data(it, os.getcwd())]
-    yield from ((READ, it) for it in scripts)
+    scripts = [path for path in paths if os.path.isfile(path) and is_data(path, os.getcwd())]
+    yield from ((READ, path) for path in scripts)
+
     # Both Lmod and Environment Modules set these variables.
-    names, files = (os.environ.get(it, "").split(":") for it in ("LOADEDMODULES", "_LMFILES_"))
-    needs = re.findall(r"\b(?:load|add|depends.on|prereq)\b.*", "\n".join(text_in("", it) for it in files))
-    words = {*re.findall(r"[\w./+-]+", "\n".join([setup, *needs, *(text_in("", it) for it in scripts)]))}
+    names, files = (os.environ.get(variable, "").split(":") for variable in ("LOADEDMODULES", "_LMFILES_"))
+    load_commands = re.findall(r"\b(?:load|add|depends.on|prereq)\b.*", "\n".join(text_in("", path) for path in files))
+    mentioned_names = {
+        *re.findall(r"[\w./+-]+", "\n".join([setup, *load_commands, *(text_in("", path) for path in scripts)]))
+    }
+
     for name, file in zip(names, files, strict=False):
-        is_default = name not in words and os.path.dirname(name) in words
-        if is_default or name in words or file not in ["", *before.get("_LMFILES_", "").split(":")]:
+        is_default = name not in mentioned_names and os.path.dirname(name) in mentioned_names
+        if is_default or name in mentioned_names or file not in ["", *old_environment.get("_LMFILES_", "").split(":")]:
             included = re.findall(r"""\b(?:source|dofile)\b[^/\n]*[\s"'](/[^\s"']+)""", text_in("", file))
-            yield from ((READ, it) for it in [file, *included])
+            yield from ((READ, path) for path in [file, *included])
         if is_default:
             directory = os.path.dirname(file)
             yield from ((LISTED, f"{directory}\0*"), (LINK, f"{directory}/default"))
-            yield from ((READ, f"{directory}/{it}") for it in (".version", ".modulerc", ".modulerc.lua"))
+            yield from ((READ, f"{directory}/{filename}") for filename in (".version", ".modulerc", ".modulerc.lua"))
 
 
 def _conflicts(added: list[str], path: list[str]) -> Iterator[str]:
@@ -124,9 +135,9 @@ def _conflicts(added: list[str], path: list[str]) -> Iterator[str]:
             yield f"`setup` selects {python}, but calls run on the script's {sys.executable}, with its libraries"
             break
     names = (module.name for module in pkgutil.iter_modules(added))
-    if both := sorted(name for name in names if _file_of(name, path) not in (None, _file_of(name, added))):
-        listed = ", ".join(both[:5]) + " and more" * (len(both) > 5)
-        yield f"`setup` puts another copy of {listed} into PYTHONPATH, so calls may mix it with the script's copy"
+    if duplicates := sorted(name for name in names if _file_of(name, path) not in (None, _file_of(name, added))):
+        names_text = ", ".join(duplicates[:5]) + " and more" * (len(duplicates) > 5)
+        yield f"`setup` puts another copy of {names_text} into PYTHONPATH, so calls may mix it with the script's copy"
 
 
 def _file_of(module: str, path: list[str]) -> str | None:

@@ -129,7 +129,12 @@ class Call(Sample):
 
     def source(self) -> Source:
         """Describe the job as the parent of a later call."""
-        classes = [it for some in self.code for it in some if isinstance(it, type) and _is_of_script(it)]
+        classes = [
+            definition
+            for definitions in self.code
+            for definition in definitions
+            if isinstance(definition, type) and _is_of_script(definition)
+        ]
         reader = self.reader
         spans = [(self.receipt.wait(), 1)]
         return Source(
@@ -151,6 +156,7 @@ class Call(Sample):
         if self._original is not None and self.is_read:
             with suppress(PenstockError):  # A large result may have been deleted.
                 return self.reader.loader.value_of(self._original, self.is_pickled, self.classes)
+
         was_read = self.is_read
         value = future.result()
         if was_read and type(value) not in (str, bytes):
@@ -165,31 +171,37 @@ class Call(Sample):
         """Resolve the future with the outcome of its job. An outcome that cannot be decoded fails only this future."""
         if self.ended is not None:
             self.ended[outcome.status] += 1
-        first = first_error_of(outcome) if self.has_inputs else None
+
+        first_error = first_error_of(outcome) if self.has_inputs else None
         if (refusals := self.reader.refusals) and (cause := first_error_of(outcome)) and cause.id in refusals:
             self.fail(refusals[cause.id])
             return
         is_cancelled = outcome.status == JobStatus.CANCELLED and outcome.reason == CANCELLED
-        if is_cancelled or (first is not None and first.reason == CANCELLED):
+        if is_cancelled or (first_error is not None and first_error.reason == CANCELLED):
             self.end_cancelled()
             return
+
         if self.unpack is not None:
             set_unpacker(outcome, self.unpack)
         if not self.is_of_map and (self.is_input or len(outcome.data or b"") < COPIED_BYTES):
             self._original = outcome
+
         loader = self.reader.loader
         is_pickled = self.is_pickled
         try:
             error: Exception | None = outcome.error
             if error is None:
                 value = (loader.unloaded if self.is_input else loader.value_of)(outcome, is_pickled, self.classes)
-            elif first is not None and first.status == JobStatus.DEAD:
-                error = loader.exception_of_stage(first, is_pickled and first.id.startswith(f"{outcome.queue}/"))
+            elif first_error is not None and first_error.status == JobStatus.DEAD:
+                error = loader.exception_of_stage(
+                    first_error, is_pickled and first_error.id.startswith(f"{outcome.queue}/")
+                )
             else:
                 error = exception_of(loader.with_whole_error(outcome, is_pickled), error, is_pickled, self.classes)
         except Exception as exception:  # Unpickling can raise anything.
             self.fail(exception)
             return
+
         if error is None:
             self.succeed(value)
         else:

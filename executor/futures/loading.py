@@ -121,23 +121,25 @@ class ResultLoader:
         # The results that are not loaded, and that disappear with a private broker.
         self._in_broker: weakref.WeakKeyDictionary[Unloaded, tuple[Any, ...]] = weakref.WeakKeyDictionary()
 
-    def exception_of_stage(self, first: FirstError, pickled: bool) -> Exception:
+    def exception_of_stage(self, first_error: FirstError, pickled: bool) -> Exception:
         """Return the exception of the call that has failed first in a pipeline."""
-        outcome = JobOutcome(*parse_id(first.id), first.status, first.data, first.reason)
+        outcome = JobOutcome(*parse_id(first_error.id), first_error.status, first_error.data, first_error.reason)
         assert outcome.error is not None
         error = exception_of(self.with_whole_error(outcome, pickled), outcome.error, pickled, None)
-        error.add_note(f"This exception comes from {first.name}, whose result the call needs.")
+        error.add_note(f"This exception comes from {first_error.name}, whose result the call needs.")
         return error
 
     def value_of(self, outcome: JobOutcome, pickled: bool, classes: namesakes.Reached | None) -> Any:
         """Return the value of a job that is done. `classes` is set if the outcome comes from another call."""
         if outcome.data is None or not outcome.data.startswith(MARK, MARK_AT):
             return _unpickled(classes, load_result, outcome.value) if pickled else outcome.value
+
         stub = outcome.data
         outcome = copy(outcome)
         if not pickled:
             outcome.data = self._download(partial(whole, self._queue, outcome.offset, stub))
             return outcome.value
+
         warn_of_other_code(outcome)
         files = files_of(self._connection)
         with opened_pickle(self._download, files, self._queue, outcome.offset, stub, classes is not None) as file:
@@ -185,11 +187,11 @@ class ResultLoader:
 
     def _run_after_close(self, steps: Steps[T]) -> T:
         """Read from a shared broker with a new connection, because a future outlives its executor."""
-        old = self._connection
-        if old.session.files is not None:
+        closed_connection = self._connection
+        if closed_connection.session.files is not None:
             return self._connection.run(steps)
         if self._later is None:
-            self._later = old.open_another()
+            self._later = closed_connection.open_another()
             weakref.finalize(self, self._later.close)
         return self._later.run(steps)
 

@@ -23,6 +23,7 @@ def load_result(source: Any) -> Any:
         if is_file and start is None:
             error.add_note("An earlier version of Penstock may have stored this result. Submit it with reuse=False.")
             raise
+
     file = source if is_file else io.BytesIO(source)
     file.seek(start or 0)
     return _SlotFiller(file).load()
@@ -32,8 +33,8 @@ class _SlotFiller(_Unpickler):
     """Python's slower unpickler, which lets a subclass change how objects get their state."""
 
     def _build(self: Any) -> None:
-        made, state = self.stack[-2:]
-        if type(state) is tuple and not hasattr(made, "__dict__") and not hasattr(made, "__setstate__"):
+        instance, state = self.stack[-2:]
+        if type(state) is tuple and not hasattr(instance, "__dict__") and not hasattr(instance, "__setstate__"):
             self.stack[-1] = None, state[1]
         self.load_build()
 

@@ -30,24 +30,25 @@ class LogPrinter:
     def show_running(self, offsets: Collection[int]) -> Steps[None]:
         """Print the new log lines of the jobs in `offsets` that are currently running."""
         if self._prints and offsets:
-            wanted = {"status": JobStatus.RUNNING}
-            page = yield from search_jobs(self._queue, False, AT_ONCE, min(offsets) - 1, False, wanted)  # type: ignore[arg-type]
+            filters = {"status": JobStatus.RUNNING}
+            page = yield from search_jobs(self._queue, False, AT_ONCE, min(offsets) - 1, False, filters)  # type: ignore[arg-type]
             running = (parse_id(job.id)[1] for job in page.jobs)
             yield from self.show([offset for offset in running if offset in offsets], has_ended=False)
 
     def show(self, offsets: Sequence[int], has_ended: bool = True) -> Steps[None]:
         """Print the log lines of these jobs that have not been printed yet."""
         for start in range(0, len(offsets), AT_ONCE):
-            some = offsets[start : start + AT_ONCE]
-            requests = [Request("job_info", {"queue": self._queue, "offset": offset}) for offset in some]
+            chunk = offsets[start : start + AT_ONCE]
+            requests = [Request("job_info", {"queue": self._queue, "offset": offset}) for offset in chunk]
             yield AllOf(requests)
-            for offset, request in zip(some, requests, strict=True):
+
+            for offset, request in zip(chunk, requests, strict=True):
                 lines = request.body["lines"]
                 dropped = request.body["dropped"]
-                printed = self._printed.pop(offset, 0)
-                if dropped > printed:
-                    self._show(f"{STDERR}... {dropped - printed} lines of {self._queue}/{offset} were left out")
-                for line in lines[max(0, printed - dropped) :]:
+                printed_count = self._printed.pop(offset, 0)
+                if dropped > printed_count:
+                    self._show(f"{STDERR}... {dropped - printed_count} lines of {self._queue}/{offset} were left out")
+                for line in lines[max(0, printed_count - dropped) :]:
                     self._show(str(line))
                 if not has_ended and lines:
                     self._printed[offset] = dropped + len(lines)

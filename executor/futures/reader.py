@@ -132,11 +132,11 @@ class FutureReader:
         pickled: bool,
         begun: Begun | None,
         unpack: Unpacker | None,
-        make: Callable[..., JobFuture],
+        make_future: Callable[..., JobFuture],
     ) -> JobFuture:
         # Hold the lock, or the reader thread could read the job's outcome before its call is in `_sent`.
         with self._changed:
-            future = self._add(make(self, self.access.send(job), pickled), job, unpack, begun)
+            future = self._add(make_future(self, self.access.send(job), pickled), job, unpack, begun)
         self.access.wait_if_crowded()
         return future
 
@@ -217,7 +217,7 @@ class FutureReader:
 
     def keep(self, calls: Begun) -> None:
         """Let the reader thread declare the calls of a `map` as one array, once their jobs are stored."""
-        jobs = [as_call(it).receipt for it in calls]
+        jobs = [as_call(call).receipt for call in calls]
         with self._changed:
             self._arrays.append(jobs)
             self._start()
@@ -240,18 +240,20 @@ class FutureReader:
         calls = [*calls]
         for call in calls:
             call.is_withdrawn = True
+
         joined = [call for call in calls if call.is_joined and not call.is_done()]
         for call in joined:
             call.end_cancelled()
-        own = [it for it in calls if not it.is_joined and it.is_stored()]
+
+        own_calls = [call for call in calls if not call.is_joined and call.is_stored()]
         count = len(joined)
-        for incarnation in {it.incarnation for it in own}:
+        for incarnation in {call.incarnation for call in own_calls}:
             tie = QueueRef(self.queue, incarnation).tie
-            offsets = [it.receipt.wait() for it in own if it.incarnation == incarnation]
+            offsets = [call.receipt.wait() for call in own_calls if call.incarnation == incarnation]
             with suppress(NotFound):  # The queue was deleted, and the reader thread fails its futures.
                 infos = self._run(tie(statuses(self.queue, offsets)))
-                free = [info.offset for info in infos if info.status in (UNFINISHED if running else NOT_LEASED)]
-                count += self._run(tie(cancel_jobs(self.queue, spans_of(free))))
+                cancellable = [info.offset for info in infos if info.status in (UNFINISHED if running else NOT_LEASED)]
+                count += self._run(tie(cancel_jobs(self.queue, spans_of(cancellable))))
         return count
 
     def withdraw_all(self, running: bool = False) -> None:
@@ -262,12 +264,14 @@ class FutureReader:
     def abort(self, fails_leased: bool) -> None:
         """Cancel all jobs. With `fails_leased`, the futures of leased jobs fail as if their processes had crashed."""
         calls = self.pending()
+
         if calls and fails_leased:
-            offsets = sorted({it.receipt.wait() for it in calls if it.is_stored()})
+            offsets = sorted({call.receipt.wait() for call in calls if call.is_stored()})
             leased = {info.offset for info in self._run(statuses(self.queue, offsets)) if info.status in IN_HAND}
             for call in calls:
                 if call.receipt.offset in leased:
                     call.fail(process_lost("the program has stopped the worker process that ran this call"))
+
         if calls:
             self.withdraw(calls, running=True)
 
@@ -279,9 +283,9 @@ class FutureReader:
         if self.interrupt_study is not None:
             with self._changed:
                 calls = self._pending()
-            if only is not None and any(not it.is_done() for it in {*calls} - {*only}):
+            if only is not None and any(not call.is_done() for call in {*calls} - {*only}):
                 return
-            offsets = sorted({it.receipt.wait() for it in calls if it.is_stored()})
+            offsets = sorted({call.receipt.wait() for call in calls if call.is_stored()})
             if any(info.status in UNFINISHED for info in self._run(statuses(self.queue, offsets))):
                 self.interrupt_study()
 
@@ -324,7 +328,7 @@ class FutureReader:
             return [call for call in dict.fromkeys(self._pending()) if not call.is_done()]
 
     def _pending(self) -> list[Call]:
-        return [*(each for call in self._waiting.values() for each in call.with_twins()), *self._sent]
+        return [*(twin for call in self._waiting.values() for twin in call.with_twins()), *self._sent]
 
     def _read(self) -> None:
         """Resolve futures as their outcomes arrive. Runs in the reader thread."""
@@ -334,17 +338,22 @@ class FutureReader:
                 if _ctrl_c_has_ended_this():
                     self.let_calls_save()
                     self.withdraw_all(running=True)
+
                 while self._arrays:
                     self._declare(self._arrays.popleft())
                 if not self._waiting and self._follow_queue():
                     stream = None
-                first = self._admit()
-                if stream is None and first is not None:
-                    stream = OutcomeStream(self.queue, first - 1)  # a job can finish in the log entry that creates it
+
+                first_index = self._admit()
+                if stream is None and first_index is not None:
+                    stream = OutcomeStream(
+                        self.queue, first_index - 1
+                    )  # a job can finish in the log entry that creates it
                 if stream is not None and self._rewind is not None:
                     with self._changed:
                         stream.cursor = min(stream.cursor, self._rewind)
                         self._rewind = None
+
                 if stream is not None and self._waiting:
                     self._settle(stream)
             except (Timeout, NoQuorum, SessionExpired) as error:
@@ -386,23 +395,26 @@ class FutureReader:
         """
         with self._changed:
             sent = [*self._sent]  # copy the list, because `withdraw_all` must still find the calls in `_sent`
+
         stored = []
-        for at, call in enumerate(sent):
+        for index, call in enumerate(sent):
             try:
                 offset = call.receipt.wait()
             except PenstockError as error:
                 call.fail(error)
                 continue
             if call.incarnation != self._ref.incarnation:
-                del sent[at:]
+                del sent[index:]
                 break
             stored.append((offset, call))
+
         if (terms := self.connection.session.terms).count:
             self._fail_lost()
-            for count in {_count_terms(call, terms.count) for _, call in stored} - {terms.count}:
-                some = [(offset, call) for offset, call in stored if _count_terms(call, terms.count) == count]
-                lost = self._fail_if_lost(count, some)
-                stored = [it for it in stored if it[1] not in lost]
+            for term_count in {_count_terms(call, terms.count) for _, call in stored} - {terms.count}:
+                same_term = [(offset, call) for offset, call in stored if _count_terms(call, terms.count) == term_count]
+                lost = self._fail_if_lost(term_count, same_term)
+                stored = [entry for entry in stored if entry[1] not in lost]
+
         with self._changed:
             for offset, call in stored:
                 call.twin = self._waiting.get(offset)
@@ -412,55 +424,67 @@ class FutureReader:
 
     def _fail_lost(self) -> None:
         """After a change of the primary, fail the waiting calls whose jobs a restore has lost."""
-        if (count := (terms := self.connection.session.terms).count) != self._terms:
+        if (term_count := (terms := self.connection.session.terms).count) != self._terms:
             lost = self._fail_if_lost(self._terms, [*self._waiting.items()])
             with self._changed:
                 self._waiting = {offset: call for offset, call in self._waiting.items() if call not in lost}
                 position = terms.find_next(self._terms).start - 1  # The stream may be beyond the restored log.
                 self._rewind = position if self._rewind is None else min(position, self._rewind)
-                self._terms = count
+                self._terms = term_count
 
-    def _fail_if_lost(self, count: int, calls: list[tuple[int, Call]]) -> set[Call]:
+    def _fail_if_lost(self, term_count: int, calls: list[tuple[int, Call]]) -> set[Call]:
         from ...client.jobs.restores import find_lost, make_error  # imported here because few programs need it
 
-        term = self.connection.session.terms.find_next(count)
+        term = self.connection.session.terms.find_next(term_count)
         # The index of a job that a call has adopted is only an upper bound.
-        indexes = {offset: 0 if isinstance(it.receipt, KnownJob) else it.receipt.log_index for offset, it in calls}
-        offsets = set[int]()
+        indexes = {
+            offset: 0 if isinstance(call.receipt, KnownJob) else call.receipt.log_index for offset, call in calls
+        }
+
+        lost_offsets = set[int]()
         with suppress(NotFound):  # The queue is gone, which the next read reports.
-            offsets.update(self._run(find_lost(self.queue, term, indexes)))
+            lost_offsets.update(self._run(find_lost(self.queue, term, indexes)))
+
         for offset, call in calls:
-            if offset in offsets:
-                for each in call.with_twins():
-                    each.fail(make_error(self.queue, offset))
-        return {call for offset, call in calls if offset in offsets}
+            if offset in lost_offsets:
+                for twin in call.with_twins():
+                    twin.fail(make_error(self.queue, offset))
+        return {call for offset, call in calls if offset in lost_offsets}
 
     def _settle(self, stream: OutcomeStream) -> None:
         may_filter = not self._is_patient and self.connection.session.revision >= FILTER_REVISION
         outcomes = self._run(self._ref.tie(stream.read_own(WAIT_MS, self._own, may_filter)))
         self._fail_lost()
+
         self._idle_reads = 0 if outcomes else self._idle_reads + 1
         if self._idle_reads % LOOK_EACH == 1:
             self._fail_for_other_python()
         if self._idle_reads in LOOKS and self._waiting and not self._is_patient:
             self._warn_if_not_taken()
+
         self._print(stream.logged)
-        saved = {*stream.saved}
-        self._explain([it for it in outcomes if it.reason and it.offset in self._waiting])
+        saved_offsets = {*stream.saved}
+        self._explain([outcome for outcome in outcomes if outcome.reason and outcome.offset in self._waiting])
         self.spent.add_abandoned()
+
         for outcome in outcomes or self._run(self._ref.tie(ended_without_outcome(self.queue, list(self._waiting)))):
             with self._changed:
                 call = self._waiting.pop(outcome.offset, None)
                 is_spent = call is not None and (call.is_streamed or self.spent.takes_all)
-                is_spent = is_spent and call is not None and self._spend(call, outcome, outcome.offset in saved)
+                is_spent = is_spent and call is not None and self._spend(call, outcome, outcome.offset in saved_offsets)
             while call is not None:
                 call.settle(outcome)
                 call.twin, call = None, call.twin
             if is_spent:
-                self.spent.add(outcome, outcome.offset in saved)
+                self.spent.add(outcome, outcome.offset in saved_offsets)
+
         if not outcomes:
             with self._changed:  # Stop waiting for other programs' jobs if all futures that joined them are cancelled.
-                for offset in [at for at, it in self._waiting.items() if all(map(Call.is_done, it.with_twins()))]:
+                for offset in [
+                    job_offset
+                    for job_offset, call in self._waiting.items()
+                    if all(map(Call.is_done, call.with_twins()))
+                ]:
                     del self._waiting[offset]
 
     def _spend(self, call: Call, outcome: JobOutcome, has_saved: bool) -> bool:
@@ -496,22 +520,30 @@ class FutureReader:
 
     def _fail_for_other_python(self) -> None:
         """Cancel and fail the calls with bytecode if all pools have another version of Python."""
-        why_never = cache(self.why_never)
-        self.fail_unstarted(lambda it: why_never() if str((it or {}).get(TASK)).startswith(VERSIONED_CALL) else None)
+        find_mismatch = cache(self.why_never)
+        self.fail_unstarted(
+            lambda header: find_mismatch() if str((header or {}).get(TASK)).startswith(VERSIONED_CALL) else None
+        )
 
     def fail_unstarted(self, error_of: Callable[[Any], Exception | None]) -> None:
         """Cancel and fail the queued calls for whose headers `error_of` returns an exception."""
         with self._changed:
-            calls = [(it.receipt.offset, it) for it in self._pending()]
-        errors = {at: error for at, it in calls if at is not None and (error := error_of(it.header)) is not None}
+            calls = [(call.receipt.offset, call) for call in self._pending()]
+        errors = {
+            offset: error
+            for offset, call in calls
+            if offset is not None and (error := error_of(call.header)) is not None
+        }
+
         infos = self._run(self._ref.tie(statuses(self.queue, errors))) if errors else ()
-        free = {info.offset for info in infos if info.status == JobStatus.QUEUED}
+        queued = {info.offset for info in infos if info.status == JobStatus.QUEUED}
         for offset, call in calls:  # The futures come first, because the reader thread would mark them as cancelled.
-            if offset in free:
+            if offset in queued:
                 self.refusals[f"{self.queue}/{offset}"] = errors[offset]
                 call.fail(errors[offset])
-        if free:
-            self._run(self._ref.tie(cancel_jobs(self.queue, spans_of(sorted(free)))))
+
+        if queued:
+            self._run(self._ref.tie(cancel_jobs(self.queue, spans_of(sorted(queued)))))
 
     def _warn_if_not_taken(self) -> None:
         """Warn if no pool takes the calls, since a waiting program otherwise looks busy.
@@ -520,16 +552,16 @@ class FutureReader:
         """
         untaken = self._run(first_untaken(self.queue, spans_of(sorted(self._waiting))))
         offset = max(self._waiting) if untaken is None else untaken
-        if why := self._run(what_is_wrong(self.queue, offset)):
-            calls = f"{len(self._waiting)} calls wait" if len(self._waiting) > 1 else "1 call waits"
-            log.warning("%s, and %s/%d %s", calls, self.queue, offset, why)
+        if reason := self._run(what_is_wrong(self.queue, offset)):
+            count_text = f"{len(self._waiting)} calls wait" if len(self._waiting) > 1 else "1 call waits"
+            log.warning("%s, and %s/%d %s", count_text, self.queue, offset, reason)
 
     def _fail_all(self, error: Exception, keeps_sent: bool = False) -> None:
         with self._changed:
-            kept, self._sent = (self._sent, []) if keeps_sent else ([], self._sent)
+            retained, self._sent = (self._sent, []) if keeps_sent else ([], self._sent)
             calls = self._pending()
             self._arrays.clear()
             self._waiting = {}
-            self._sent = kept
+            self._sent = retained
         for call in calls:
             call.fail(self.lost or error)

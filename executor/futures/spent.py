@@ -68,7 +68,7 @@ class SpentResults:
             offsets = sorted(self._offsets)
             self._offsets = []
             self._bytes = 0
-            for at in range(0, len(offsets), CANCEL_MAX):
-                for first, count in spans_of(offsets[at : at + CANCEL_MAX]):
+            for start in range(0, len(offsets), CANCEL_MAX):
+                for first, count in spans_of(offsets[start : start + CANCEL_MAX]):
                     args = {"queue": self._queue.name, "offset": first, "count": count, **self._queue.args}
                     self._connection.tell(Request("job_forget", args))

@@ -62,6 +62,7 @@ class LocalBroker:
                 "Executor.local() needs Linux or macOS",
                 'connect to a broker in WSL 2 or on a Linux host: Executor("tcp://HOST:7470")',
             )
+
         self.prints = sys.stdout is sys.__stdout__ and sys.stderr is sys.__stderr__
         self.environment = dict(os.environ)
         self.study = study
@@ -70,30 +71,32 @@ class LocalBroker:
         self._is_closing = self._is_watched = False
         self._witness: subprocess.Popen[bytes] | None = None
         self._poll_s = 0.0
+
         locks = [] if study is None else [lock(study)]
         self.has_earlier_results = study is not None and has_earlier_results(study)
-        answer, answering = os.pipe()
+        reply_reader, reply_writer = os.pipe()
         settings = {
-            "parent": self._pid, "answer": answering, "ranks": ranks, "jobs_per_process": jobs_per_process,
+            "parent": self._pid, "answer": reply_writer, "ranks": ranks, "jobs_per_process": jobs_per_process,
             "prints": self.prints, "path": [os.path.abspath(entry) for entry in sys.path if isinstance(entry, str)],
             "study": study and str(study / DATA), "locks": locks, "commands": commands,
             "cluster": None if is_in_a_call() else cluster,
         }  # fmt: skip
+
         with ExitStack() as stack:
-            self._pipe = pipe = stack.enter_context(open(answer, "rb"))
+            self._pipe = pipe = stack.enter_context(open(reply_reader, "rb"))
             # The settings are not an argument, because all users can read those, and `setup` may hold a secret.
-            asked = stack.enter_context(TemporaryFile("w+"))
-            json.dump(settings, asked)
-            asked.seek(0)
+            settings_file = stack.enter_context(TemporaryFile("w+"))
+            json.dump(settings, settings_file)
+            settings_file.seek(0)
             try:
                 self._process = subprocess.Popen(
                     [*python_command(), "-P", "-m", PROGRAM],
-                    stdin=asked,
-                    pass_fds=[answering, *locks],
+                    stdin=settings_file,
+                    pass_fds=[reply_writer, *locks],
                     start_new_session=True,  # Ctrl-C reaches only this program, which then cancels its calls
                 )
             finally:
-                for descriptor in (answering, *locks):
+                for descriptor in (reply_writer, *locks):
                     os.close(descriptor)
             atexit.register(self.close)
             try:
@@ -104,8 +107,9 @@ class LocalBroker:
             except BaseException:
                 self.close()
                 raise
-            asked.close()
+            settings_file.close()
             stack.pop_all()
+
         self.endpoint: str = reply["endpoint"]
         self.ranks: int = reply["ranks"]
         self.secrets: str = reply["directory"]
@@ -116,11 +120,11 @@ class LocalBroker:
         if cluster is not None and settings["cluster"] is not None:
             self._use_nodes(cluster, reply["nodes"])
 
-    def _use_nodes(self, cluster: Mapping[str, Any], described: Sequence[Any] | None) -> None:
-        if described is None:
+    def _use_nodes(self, cluster: Mapping[str, Any], node_fields: Sequence[Any] | None) -> None:
+        if node_fields is None:
             warn(f"Executor.cluster runs {self.ranks} workers on this machine, since it has no Slurm or PBS")
             return
-        self.prints, nodes = False, self._learn(described)
+        self.prints, nodes = False, self._learn(node_fields)
         self._asked = nodes if nodes.is_in_job else nodes._replace(most=cluster.get("nodes", 1))
         if nodes.is_in_job and (text := note_of_own_job(nodes, cluster)):
             warn(text)
@@ -142,21 +146,26 @@ class LocalBroker:
         """
         if spec.uses_mpi and find_spec("mpi4py") is None:
             raise InvalidArgument(f"{spec} has ranks, but mpi4py is not installed", f"run `{install_hint('mpi')}`")
+
         if self.nodes is not None:
             if error := self.nodes.misfit(*needs_in(spec.header())):
                 raise error
             return spec
-        for name, need, most in zip(NEED_OPTIONS, pack_needs(spec.options) or (), self._room, strict=False):
-            if name == "ranks" and need > max(RANKS_MAX, most):
-                hint = f"give at most {max(RANKS_MAX, most)} here, or use Executor.cluster with Slurm or PBS"
+
+        for name, need, available in zip(NEED_OPTIONS, pack_needs(spec.options) or (), self._room, strict=False):
+            if name == "ranks" and need > max(RANKS_MAX, available):
+                hint = f"give at most {max(RANKS_MAX, available)} here, or use Executor.cluster with Slurm or PBS"
                 raise InvalidArgument(f"a call with ranks={need} can never fit on this machine", hint)
-            if name == "ranks" and need > most:  # Fewer ranks could give another result.
-                warn_once(f"a call with ranks={need} shares the {most} workers of this machine, and may be slow")
-            elif need > most:
-                has = size_text(most) if name == "memory" else most
-                asked = f"{name}={spec.options[name]!r}"
-                warn_once(f"{spec} needs {asked}, but this machine can give it only {has}; the calls run anyway")
-                spec = spec._replace(options={**spec.options, name: most})
+            if name == "ranks" and need > available:  # Fewer ranks could give another result.
+                warn_once(f"a call with ranks={need} shares the {available} workers of this machine, and may be slow")
+            elif need > available:
+                available_text = size_text(available) if name == "memory" else available
+                need_text = f"{name}={spec.options[name]!r}"
+                warn_once(
+                    f"{spec} needs {need_text}, but this machine can give it only {available_text}; "
+                    "the calls run anyway"
+                )
+                spec = spec._replace(options={**spec.options, name: available})
         return spec
 
     def with_all_ranks(self, spec: JobSpec) -> JobSpec:
@@ -166,32 +175,34 @@ class LocalBroker:
         """
         if not spec.uses_mpi or spec.options.get("ranks") or spec.headers.get(AS_TASK):  # The header marks batch tasks.
             return spec
+
         nodes = self._asked or Nodes(Room(*self._room), 1, True)
         if not (ranks := nodes.room.ranks):
             hint = "give Executor.cluster cpus and nodes, or write executor.options(ranks=8)"
             raise InvalidArgument(f'{spec} has ranks="all", but the size of the nodes is not known in advance', hint)
-        taken = ranks_for(needs_in(spec.header())[0], ranks, nodes.room)
-        count = nodes.ranks if nodes.ranks and taken == 1 else max(1, ranks // taken) * nodes.most
+
+        shares_per_rank = ranks_for(needs_in(spec.header())[0], ranks, nodes.room)
+        count = nodes.ranks if nodes.ranks and shares_per_rank == 1 else max(1, ranks // shares_per_rank) * nodes.most
         if not nodes.is_in_job:
             warn_once(f'ranks="all" means the {count} ranks of one allocation: for more, raise nodes or cpus')
         return spec._replace(options={**spec.options, "ranks": count})
 
-    def watch(self, lost: Callable[[], object], refuse: Callable[[ErrorOf], object]) -> None:
+    def watch(self, on_lost: Callable[[], object], on_refusal: Callable[[ErrorOf], object]) -> None:
         """Follow the helper process in another thread.
 
-        `lost` is called if the broker or the pool exits before `close`. `refuse` is called if some calls cannot get
-        nodes, with a function that returns the error for a job's headers, or None.
+        `on_lost` is called if the broker or the pool exits before `close`. `on_refusal` is called if some calls cannot
+        get nodes, with a function that returns the error for a job's headers, or None.
         """
 
         def follow() -> None:
             for line in () if self.nodes is None else self._pipe:
                 if (error_of := self._handle(json.loads(line))) is not None:
                     with suppress(PenstockError):  # The program may end as soon as it has seen the error.
-                        refuse(error_of)
+                        on_refusal(error_of)
             self._process.wait()
             self._pipe.close()
             if not self._is_closing:
-                lost()
+                on_lost()
 
         self._is_watched = True
         threading.Thread(target=follow, name="penstock local broker", daemon=True).start()
@@ -222,10 +233,10 @@ class LocalBroker:
 
         The pool stops as it does after SIGTERM. A new pool replaces it, because the program may continue.
         """
-        opened = Path(self.secrets, OPENED)
-        opened.unlink(missing_ok=True)
+        opened_file = Path(self.secrets, OPENED)
+        opened_file.unlink(missing_ok=True)
         self._process.send_signal(signal.SIGUSR1)
-        while not opened.exists() and self._process.poll() is None:
+        while not opened_file.exists() and self._process.poll() is None:
             time.sleep(LOOK_S)
 
     def has_seen_ctrl_c(self) -> bool:

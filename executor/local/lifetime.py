@@ -67,19 +67,23 @@ def take_over(study: Path) -> None:
     for path, reference, parts in [*_studies.values()]:
         if path != study.resolve():
             continue
-        earlier = reference()
-        if earlier is not None and earlier.is_entered and not earlier.is_closed:
+
+        old_executor = reference()
+        if old_executor is not None and old_executor.is_entered and not old_executor.is_closed:
             raise AlreadyExists(
                 f"the study in {study.parent} is in use by an executor of this program, inside its `with` block",
                 "use that executor, or another directory",
             )
+
         if any(reader.pending() for reader in [*parts.readers.values()]):
             log.warning(
                 "waiting for the calls of an earlier executor in %s; its kill_workers() stops them", path.parent
             )
-        if earlier is not None:
-            earlier.refusal = f"a later Executor.local() has taken over the study in {path.parent}; use that executor"
-            earlier.shutdown()
+        if old_executor is not None:
+            old_executor.refusal = (
+                f"a later Executor.local() has taken over the study in {path.parent}; use that executor"
+            )
+            old_executor.shutdown()
         else:
             _close(parts)
 

@@ -39,10 +39,10 @@ class ChangedFiles:
         if not self._paths:
             return None
         names = sorted(map(_shorten, self._paths))
-        listed = ", ".join(names[:NAMED_MAX])
+        names_text = ", ".join(names[:NAMED_MAX])
         if len(names) > NAMED_MAX:
-            listed += f" and {len(names) - NAMED_MAX:,} more files"
-        return f"{listed} changed after this run had started, so the rows may be out of date: run the study again"
+            names_text += f" and {len(names) - NAMED_MAX:,} more files"
+        return f"{names_text} changed after this run had started, so the rows may be out of date: run the study again"
 
     def _check_inputs(self, packed: bytes) -> None:
         """Check the packed record of the inputs of a call."""

@@ -72,8 +72,8 @@ def _read_study(directory: str | os.PathLike[str], function: Any, has_earlier_re
 def _read_schedule(name: str, client: Client | None) -> Any:
     from .schedule import read_schedule
 
-    with connect() if client is None else nullcontext(client) as connected:
-        return _make_frame(read_schedule(connected, name))
+    with connect() if client is None else nullcontext(client) as active_client:
+        return _make_frame(read_schedule(active_client, name))
 
 
 def _make_frame(table: ResultTable) -> Any:

@@ -68,9 +68,9 @@ def _describe_omissions(connection: Connection, state: ScheduleState, jobs: Sche
         )
     warnings += describe_hidden_jobs(state, jobs)
     if forgotten_count := connection.run(count_forgotten_jobs(state, jobs)):
-        kept_ms = connection.run(describe(schedule.queue)).options["result_ttl_ms"]
+        ttl_ms = connection.run(describe(schedule.queue)).options["result_ttl_ms"]
         warnings.append(
             f"rows may be missing, because the queue {schedule.queue} no longer has {forgotten_count:,} of its jobs. "
-            f"Results are kept for {duration_text(kept_ms)}. For longer: {keep_longer(schedule.queue, kept_ms)}"
+            f"Results are kept for {duration_text(ttl_ms)}. For longer: {keep_longer(schedule.queue, ttl_ms)}"
         )
     return warnings

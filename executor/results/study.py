@@ -122,8 +122,8 @@ class _TableMaker:
 
     def _is_selected(self, function: str) -> bool:
         """Return whether the user has asked for a function. Its module and the classes around it may be left out."""
-        wanted = self._selection.function
-        return wanted is None or f".{function.replace(':', '.')}".endswith(f".{wanted.replace(':', '.')}")
+        requested = self._selection.function
+        return requested is None or f".{function.replace(':', '.')}".endswith(f".{requested.replace(':', '.')}")
 
     # -- a study with a record ---------------------------------------------------------------------------------------
 
@@ -218,14 +218,14 @@ class _TableMaker:
             task = _get_last_name(self._selection.function)
         # The newest calls of a running program may not be in its record yet, so the search leaves out its jobs.
         until = recorded.run.started_s if self._is_running else None
-        stored = {*offsets_of(self._client.jobs(self._queue, status="done", task=task, until=until))}
-        asked_for = {call.offset for call in recorded.calls if self._is_selected(call.version.function)}
-        stored |= asked_for & self._jobs.list_succeeded()
-        left_out = len(stored - {point.offset for point in points})
-        if not left_out:
+        stored_offsets = {*offsets_of(self._client.jobs(self._queue, status="done", task=task, until=until))}
+        requested_offsets = {call.offset for call in recorded.calls if self._is_selected(call.version.function)}
+        stored_offsets |= requested_offsets & self._jobs.list_succeeded()
+        omitted_count = len(stored_offsets - {point.offset for point in points})
+        if not omitted_count:
             return
 
-        warning = f"the table leaves out {left_out:,} earlier result{'' if left_out == 1 else 's'}"
+        warning = f"the table leaves out {omitted_count:,} earlier result{'' if omitted_count == 1 else 's'}"
         earlier_functions = {function for run in runs for function in run.functions} - recorded.functions
         if earlier_functions and self._selection.function is None:
             warning += f", including those of {', '.join(sorted(_shorten_names(earlier_functions).values()))}"

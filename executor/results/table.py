@@ -115,9 +115,9 @@ class ResultTable:
         total = self.counts.total()
         if self._load_errors:
             self.warnings.append(f"in {len(self._load_errors):,} of {total:,} rows, {self._load_errors[0]}")
-        if lacking := total - self.counts[JobStatus.DONE]:
+        if missing_count := total - self.counts[JobStatus.DONE]:
             counts = [f"{count:,} {status}" for status, count in self.counts.most_common() if status != JobStatus.DONE]
-            self.warnings.append(f"there is no result in {lacking:,} of {total:,} rows: {', '.join(counts)}")
+            self.warnings.append(f"there is no result in {missing_count:,} of {total:,} rows: {', '.join(counts)}")
 
 
 def load_plain(connection: Connection, outcome: JobOutcome) -> Any:

@@ -271,9 +271,9 @@ def unpack_calls(row: Mapping[str, Any]) -> list[RecordedCall]:
     """Return the calls in a row of a record."""
     versions = [Version(*fields) for fields in row.get("versions", ())]
     calls = []
-    for number, key, offset, version, implied, cells, arguments, parents, *more in row.get("calls", ()):
+    for number, key, offset, version, implied, cells, arguments, parents, *other_fields in row.get("calls", ()):
         shared = versions[version], row["implied"][implied]
-        calls.append(RecordedCall(number, key, offset, *shared, cells, arguments, parents or (), *more))
+        calls.append(RecordedCall(number, key, offset, *shared, cells, arguments, parents or (), *other_fields))
     return calls
 
 

@@ -34,6 +34,7 @@ class Samples:
         if series is None or not (series.count or series.group is group):
             series = self._series[id] = Unread(group, get_ident(), hash(id) in self._seen)
             self._seen.add(hash(id))
+
         series.group = group
         number = series.length
         series.count += 1

@@ -78,8 +78,8 @@ class RunDescriber:
         is_versioned = spec.reuse is not None and spec.reuse.version is not None
         implied = list_implied_cells(function.function if is_task(function) else function, not is_versioned)
 
-        version_mark = name, parts, classes, declared_files, implied, bound
-        if (latest := self._latest) is not None and latest[0] == version_mark:
+        cache_key = name, parts, classes, declared_files, implied, bound
+        if (latest := self._latest) is not None and latest[0] == cache_key:
             return latest[1]
         context = self._find_context(name, parts, declared_files)
 
@@ -95,7 +95,7 @@ class RunDescriber:
         )
         implied_names = frozenset(column.partition(".")[0] for column in implied)
         described = DescribedFunction(version, implied, implied_names, bound)
-        self._latest = version_mark, described
+        self._latest = cache_key, described
         return described
 
     def describe_call(
@@ -117,11 +117,11 @@ class RunDescriber:
         columns = {}
         for name, value in arguments.items():
             is_bound = name in described.bound and name not in call[1]
-            own_cells, own_implied = described.bound[name] if is_bound else list_cells({name: value})
-            cells |= own_cells
+            argument_cells, argument_implied = described.bound[name] if is_bound else list_cells({name: value})
+            cells |= argument_cells
             if type(value) not in SCALARS:
-                implied = implied | own_implied
-                columns[name, type(value).__name__] = frozenset(own_implied)
+                implied = implied | argument_implied
+                columns[name, type(value).__name__] = frozenset(argument_implied)
 
         parents = () if inputs is None else [span for source in inputs.sources for span in source.spans]
         argument_code = None
@@ -134,11 +134,13 @@ class RunDescriber:
         """Return the number of a function's context, and write that context if it is new."""
         modules = frozenset(item for item in parts.items() if item[0].startswith(MODULE_PART))
         class_digests = frozenset(digest for classes in _get_reached().values() for _, digest in classes.values())
-        mark = function, modules, class_digests, hash(frozenset(declared_files.values()))
-        if mark not in self._contexts:
+        cache_key = function, modules, class_digests, hash(frozenset(declared_files.values()))
+        if cache_key not in self._contexts:
             used_modules = {function.partition(":")[0], *(part.removeprefix(MODULE_PART) for part, _ in modules)}
-            self._contexts[mark] = self._record.add_context(function, self._make_context(used_modules, declared_files))
-        return self._contexts[mark]
+            self._contexts[cache_key] = self._record.add_context(
+                function, self._make_context(used_modules, declared_files)
+            )
+        return self._contexts[cache_key]
 
     def _make_context(self, used_modules: set[str], declared_files: FileStamps) -> Context:
         sources = self._read_sources()
