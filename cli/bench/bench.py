@@ -148,11 +148,11 @@ def bench(
     """
     system.require_linux("`penstock bench`")
     _check_options(options, nodes, secure, rounds)
-    chosen, columns = _chosen(cases, nodes, secure, own=not options.endpoint)
+    selected_cases, columns = _chosen(cases, nodes, secure, own=not options.endpoint)
     if rounds > 1:
         columns.insert(columns.index("rate") + 1, "worst_rate")
     amounts = size, messages, seconds
-    rows = _compare(chosen, amounts) if secure else _measure(chosen, options, nodes, amounts, rounds)
+    rows = _compare(selected_cases, amounts) if secure else _measure(selected_cases, options, nodes, amounts, rounds)
     output.rows(rows, columns, options.json)
 
 
@@ -165,11 +165,11 @@ def _check_options(options: Options, nodes: int, secure: bool, rounds: int) -> N
         raise InvalidArgument("--secure compares single rounds", "leave out --rounds")
 
 
-def _chosen(cases: str | None, nodes: int, secure: bool, own: bool) -> tuple[dict[str, Case], list[str]]:
+def _chosen(cases: str | None, nodes: int, secure: bool, has_private_broker: bool) -> tuple[dict[str, Case], list[str]]:
     """Return the benchmarks that `--cases` selects, by name, and their output columns.
 
-    `own` is true if the command starts its own brokers, so that it can also measure their disk. Raise InvalidArgument
-    for an unknown name.
+    `has_private_broker` is true if the command starts its own brokers, so that it can also measure their disk.
+    Raise InvalidArgument for an unknown name.
     """
     from . import cases as usual
     from . import delayed_cases as delayed
@@ -179,26 +179,29 @@ def _chosen(cases: str | None, nodes: int, secure: bool, own: bool) -> tuple[dic
     from . import study_case as studies
     from . import table_cases as tables
 
-    known = usual.CASES | scale.SCALE_CASES | delayed.DELAYED_CASES | tables.TABLE_CASES | jobs.JOB_CASES
-    known |= {"study": studies.study, "reuse": reuse_case.reuse}
-    more_columns = usual.COLUMNS | scale.COLUMNS | delayed.COLUMNS | tables.COLUMNS | jobs.COLUMNS | studies.COLUMNS
-    more_columns |= reuse_case.COLUMNS
-    default = usual.DEFAULT_CASES if nodes == 1 else usual.CLUSTER_CASES
-    if own and nodes == 1 and not secure:
-        default = ("disk", *default)
-    names = list(default) if cases is None else [name.strip() for name in cases.split(",")]
-    names = [each for name in names for each in (jobs.JOB_CASES if name == "jobs" else [name])]
-    _check(names, [*known, "jobs"], "there is no case {!r}")
+    all_cases = usual.CASES | scale.SCALE_CASES | delayed.DELAYED_CASES | tables.TABLE_CASES | jobs.JOB_CASES
+    all_cases |= {"study": studies.study, "reuse": reuse_case.reuse}
+    extra_columns = usual.COLUMNS | scale.COLUMNS | delayed.COLUMNS | tables.COLUMNS | jobs.COLUMNS | studies.COLUMNS
+    extra_columns |= reuse_case.COLUMNS
+
+    default_names = usual.DEFAULT_CASES if nodes == 1 else usual.CLUSTER_CASES
+    if has_private_broker and nodes == 1 and not secure:
+        default_names = ("disk", *default_names)
+    names = list(default_names) if cases is None else [name.strip() for name in cases.split(",")]
+    names = [case_name for name in names for case_name in (jobs.JOB_CASES if name == "jobs" else [name])]
+
+    _check(names, [*all_cases, "jobs"], "there is no case {!r}")
     if secure:
         _check(names, usual.DEFAULT_CASES, "the case {!r} does not support --secure")
-    columns = [*COLUMNS, *["encrypted"] * secure, *(column for name in names for column in more_columns.get(name, ()))]
-    return {name: known[name] for name in names}, list(dict.fromkeys(columns))
+
+    columns = [*COLUMNS, *["encrypted"] * secure, *(column for name in names for column in extra_columns.get(name, ()))]
+    return {name: all_cases[name] for name in names}, list(dict.fromkeys(columns))
 
 
-def _check(names: Sequence[str], known: Sequence[str], error: str) -> None:
+def _check(names: Sequence[str], choices: Sequence[str], error_template: str) -> None:
     for name in names:
-        if name not in known:
-            raise InvalidArgument(error.format(name), "choose from " + ", ".join(known))
+        if name not in choices:
+            raise InvalidArgument(error_template.format(name), "choose from " + ", ".join(choices))
 
 
 def _compare(cases: Mapping[str, Case], amounts: Amounts) -> Iterator[Row]:
@@ -206,8 +209,9 @@ def _compare(cases: Mapping[str, Case], amounts: Amounts) -> Iterator[Row]:
     for name, case in cases.items():
         output.note(f"{name} ...")
         with PrivateDaemon() as daemon, _client_of(daemon, amounts) as setting:
-            plain = case(setting) | {"encrypted": False}
-        yield plain
+            unencrypted = case(setting) | {"encrypted": False}
+        yield unencrypted
+
         with PrivateDaemon(WITH_USERS) as daemon:
             _log_in(daemon)
             with _client_of(daemon, amounts) as setting:
@@ -215,21 +219,22 @@ def _compare(cases: Mapping[str, Case], amounts: Amounts) -> Iterator[Row]:
         # Remove the token, because the next broker has no users and may get the same port.
         del os.environ["PENSTOCK_TOKEN"]
         yield encrypted
-        measure = "rate" if plain["p50_ms"] is None else "p50_ms"
-        ratio = encrypted[measure] / plain[measure]
-        output.note(f"{name}: with encrypted connections, {measure} is {ratio:.2f} times that without")
+
+        metric = "rate" if unencrypted["p50_ms"] is None else "p50_ms"
+        ratio = encrypted[metric] / unencrypted[metric]
+        output.note(f"{name}: with encrypted connections, {metric} is {ratio:.2f} times that without")
 
 
 def _log_in(daemon: PrivateDaemon) -> None:
     """Set PENSTOCK_TOKEN, so that this process and its client processes can connect to a new broker with users."""
     from ...compute.pool.registry import wait_until
 
-    def found() -> bool:
+    def try_set_token() -> bool:
         token = node_token(daemon.data, daemon.data / KEY_FILE)
         os.environ["PENSTOCK_TOKEN"] = str(token or "")
         return token is not None
 
-    wait_until(found, LOGIN_S, "the broker to make its first user")
+    wait_until(try_set_token, LOGIN_S, "the broker to make its first user")
 
 
 def _summary(rows: Sequence[Row]) -> Row:
@@ -248,11 +253,12 @@ def _is_number(value: object) -> bool:
 def _measure(cases: Mapping[str, Case], options: Options, nodes: int, amounts: Amounts, rounds: int) -> Iterator[Row]:
     for name, case in cases.items():
         output.note(f"{name} ...")
-        done = []
+        round_rows = []
         for _ in range(rounds):
             with _setting(options, nodes, amounts) as setting:
-                done.append(case(setting))
-        row = done[0] if rounds == 1 else _summary(done)
+                round_rows.append(case(setting))
+
+        row = round_rows[0] if rounds == 1 else _summary(round_rows)
         yield row
         if "floor_ms" in row:
             output.note(

@@ -60,20 +60,23 @@ class Setting:
         """The number of disk commits that the broker has made. Each includes an fsync, depending on `durability`."""
         return int(self.client.status()["counters"]["commits"])
 
-    def per_commit(self, queue: str, before: int) -> float:
-        """Return the average number of messages in `queue` per disk commit. `before` is `commits` before publishing."""
-        return round(self.client.describe(queue).next / max(1, self.commits - before), 1)
+    def per_commit(self, queue: str, commits_before: int) -> float:
+        """Return the average number of messages in `queue` per disk commit.
+
+        `commits_before` is the value of `commits` before publishing.
+        """
+        return round(self.client.describe(queue).next / max(1, self.commits - commits_before), 1)
 
     def row(
         self,
         case: str,
         clients: int,
-        measured: list[Measured],
+        measurements: list[Measured],
         rate: float,
         batch: int | None = None,
         per_commit: float | None = None,
     ) -> Row:
-        took_s = sorted(chain.from_iterable(one.took_s for one in measured))
+        latencies_s = sorted(chain.from_iterable(measurement.took_s for measurement in measurements))
         return {
             "case": case,
             "nodes": self.nodes,
@@ -81,9 +84,9 @@ class Setting:
             "batch": batch,
             "clients": clients,
             "rate": round(rate),
-            "p50_ms": _percentile_ms(took_s, 0.50),
-            "p99_ms": _percentile_ms(took_s, 0.99),
-            "worst_ms": _percentile_ms(took_s, 1.0),
+            "p50_ms": _percentile_ms(latencies_s, 0.50),
+            "p99_ms": _percentile_ms(latencies_s, 0.99),
+            "worst_ms": _percentile_ms(latencies_s, 1.0),
             "per_commit": per_commit,
             "durability": self.durability,
         }
@@ -93,37 +96,37 @@ def disk(setting: Setting) -> Row:
     """Measure how many messages per second this disk can commit one at a time, without a broker."""
     if setting.daemon is None:
         raise Refused("the case disk measures the disk of a broker of its own", "leave out --endpoint and --nodes")
-    done = [bare_commits(setting.size, setting.seconds or 3.0, setting.daemon.folder)]
-    return setting.row("disk", 0, done, _rate(done), 1) | {"durability": "fsync"}
+    measurements = [bare_commits(setting.size, setting.seconds or 3.0, setting.daemon.folder)]
+    return setting.row("disk", 0, measurements, _rate(measurements), 1) | {"durability": "fsync"}
 
 
 def publish(setting: Setting) -> Row:
     queue = setting.queue("publish")
     messages = setting.messages or 1_000_000
-    before = setting.commits
-    done = run_processes([(work.publish, (setting.endpoints, queue, setting.size, messages))], PATIENCE_S)
-    per_commit = setting.per_commit(queue, before)
+    commits_before = setting.commits
+    measurements = run_processes([(work.publish, (setting.endpoints, queue, setting.size, messages))], PATIENCE_S)
+    per_commit = setting.per_commit(queue, commits_before)
     _expect(setting, queue, next=messages, ready=messages)
-    return setting.row("publish", 1, done, _rate(done), per_commit=per_commit)
+    return setting.row("publish", 1, measurements, _rate(measurements), per_commit=per_commit)
 
 
 def publish_batches(setting: Setting) -> Row:
     queue = setting.queue("publish_batches")
     messages = _whole_batches(setting.messages or 2_000_000)
-    before = setting.commits
-    done = run_processes([_fill(setting, queue, messages)], PATIENCE_S)
-    per_commit = setting.per_commit(queue, before)
+    commits_before = setting.commits
+    measurements = run_processes([_fill(setting, queue, messages)], PATIENCE_S)
+    per_commit = setting.per_commit(queue, commits_before)
     _expect(setting, queue, next=messages, ready=messages)
-    return setting.row("publish_batches", 1, done, _rate(done), BATCH, per_commit)
+    return setting.row("publish_batches", 1, measurements, _rate(measurements), BATCH, per_commit)
 
 
 def consume(setting: Setting) -> Row:
     queue = setting.queue("consume")
     messages = _whole_batches(setting.messages or 1_000_000)
     run_processes([_fill(setting, queue, messages)], PATIENCE_S)
-    done = run_processes([(work.consume, (setting.endpoints, queue, messages))], PATIENCE_S)
+    measurements = run_processes([(work.consume, (setting.endpoints, queue, messages))], PATIENCE_S)
     _expect(setting, queue, next=messages, done=messages, ready=0, leased=0)
-    return setting.row("consume", 1, done, _rate(done))
+    return setting.row("consume", 1, measurements, _rate(measurements))
 
 
 def pipeline(setting: Setting) -> Row:
@@ -138,12 +141,12 @@ def pipeline(setting: Setting) -> Row:
 
 def senders(setting: Setting) -> Row:
     queue = setting.queue("senders")
-    each = (work.send_each, (setting.endpoints, queue, setting.size, setting.seconds or 3.0))
-    before = setting.commits
-    done = run_processes([each] * SENDERS, PATIENCE_S)
-    per_commit = setting.per_commit(queue, before)
-    _expect(setting, queue, next=sum(one.count for one in done) + SENDERS * work.WARM_UP)
-    return setting.row("senders", SENDERS, done, _rate(done), 1, per_commit)
+    sender = (work.send_each, (setting.endpoints, queue, setting.size, setting.seconds or 3.0))
+    commits_before = setting.commits
+    measurements = run_processes([sender] * SENDERS, PATIENCE_S)
+    per_commit = setting.per_commit(queue, commits_before)
+    _expect(setting, queue, next=sum(measurement.count for measurement in measurements) + SENDERS * work.WARM_UP)
+    return setting.row("senders", SENDERS, measurements, _rate(measurements), 1, per_commit)
 
 
 def latency(setting: Setting) -> Row:
@@ -155,16 +158,18 @@ def latency(setting: Setting) -> Row:
     queue = setting.queue("latency")
     seconds = setting.seconds or 3.0
     if setting.daemon is None:
-        done = run_processes([(work.send_each, (setting.endpoints, queue, setting.size, seconds))], PATIENCE_S)
+        measurements = run_processes([(work.send_each, (setting.endpoints, queue, setting.size, seconds))], PATIENCE_S)
     else:
-        folder = setting.daemon.folder
-        done = [send_and_compare(setting.endpoints[0], queue, setting.size, seconds, folder, PATIENCE_S)]
-    _expect(setting, queue, next=done[0].count + work.WARM_UP)
-    row = setting.row("latency", 1, done, _rate(done), 1)
-    if not done[0].extra:
+        directory = setting.daemon.folder
+        measurements = [send_and_compare(setting.endpoints[0], queue, setting.size, seconds, directory, PATIENCE_S)]
+    _expect(setting, queue, next=measurements[0].count + work.WARM_UP)
+
+    row = setting.row("latency", 1, measurements, _rate(measurements), 1)
+    if not measurements[0].extra:
         return row
-    round_trip_ms = done[0].extra["round_trip_s"] * 1000
-    commit_ms = done[0].extra["commit_s"] * 1000
+
+    round_trip_ms = measurements[0].extra["round_trip_s"] * 1000
+    commit_ms = measurements[0].extra["commit_s"] * 1000
     floor_ms = round_trip_ms + commit_ms
     return row | {
         "zmq_round_trip_ms": round(round_trip_ms, 3),
@@ -197,28 +202,32 @@ def backlog(setting: Setting) -> Row:
     daemon = setting.daemon
     if daemon is None:
         raise Refused("the case backlog restarts the broker", "leave out --endpoint: it starts a broker of its own")
-    small = median(_small_rate(setting, number) for number in range(SMALL_RUNS))
+
+    small_rate = median(_small_rate(setting, number) for number in range(SMALL_RUNS))
     queue = setting.queue("backlog")
     messages = _whole_batches(setting.messages or 5_000_000)
     run_processes([_fill(setting, queue, messages)], PATIENCE_S)
     _expect_of(setting.client, queue, next=messages, ready=messages)
     rss_full = rss_anon_bytes(daemon.pid)
+
     setting.client.close()
     daemon.stop()
     started_s = monotonic()
     daemon.start()
     restart_s = work.receive_first([daemon.endpoint], queue) - started_s
-    done = run_processes([(work.consume, ([daemon.endpoint], queue, messages))], PATIENCE_S)
+
+    measurements = run_processes([(work.consume, ([daemon.endpoint], queue, messages))], PATIENCE_S)
     rss_drained = rss_anon_bytes(daemon.pid)
     with connect(daemon.endpoint) as client:
         _expect_of(client, queue, next=messages, done=messages, ready=0, leased=0)
-    row = setting.row("backlog", 1, done, _rate(done))
+
+    row = setting.row("backlog", 1, measurements, _rate(measurements))
     return row | {
         "backlog": messages,
         "rss_anon_mb": round(max(rss_full, rss_drained) / 1e6, 1),
         "restart_s": round(restart_s, 3),
-        "small_rate": round(small),
-        "consume_ratio": round(_rate(done) / small, 3),
+        "small_rate": round(small_rate),
+        "consume_ratio": round(_rate(measurements) / small_rate, 3),
     }
 
 
@@ -265,14 +274,20 @@ def _whole_batches(messages: int) -> int:
     return max(1, messages // BATCH) * BATCH
 
 
-def _rate(measured: list[Measured]) -> float:
+def _rate(measurements: list[Measured]) -> float:
     """Return the messages per second between the earliest start and the latest finish."""
-    span_s = max(one.last_s for one in measured) - min(one.first_s for one in measured)
-    return sum(one.count for one in measured) / span_s
+    span_s = max(measurement.last_s for measurement in measurements) - min(
+        measurement.first_s for measurement in measurements
+    )
+    return sum(measurement.count for measurement in measurements) / span_s
 
 
-def _percentile_ms(took_s: list[float], share: float) -> float | None:
-    return round(took_s[min(len(took_s) - 1, int(share * len(took_s)))] * 1000, 3) if took_s else None
+def _percentile_ms(latencies_s: list[float], fraction: float) -> float | None:
+    return (
+        round(latencies_s[min(len(latencies_s) - 1, int(fraction * len(latencies_s)))] * 1000, 3)
+        if latencies_s
+        else None
+    )
 
 
 def _expect(setting: Setting, queue: str, **counts: int) -> None:

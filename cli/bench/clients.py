@@ -67,64 +67,66 @@ def consume(ready: Ready, endpoints: list[str], queue: str, messages: int) -> Me
         first_s = monotonic()
         with client.consumer(queue, prefetch=PREFETCH) as consumer:
             while count < messages:
-                taken = consumer.receive_many(RECEIVE, timeout=QUIET_S)
-                if not taken:
+                batch = consumer.receive_many(RECEIVE, timeout=QUIET_S)
+                if not batch:
                     break
-                consumer.ack_many(taken)
-                count += len(taken)
-                spans.append((taken[0].offset, taken[-1].offset, len(taken)))
+                consumer.ack_many(batch)
+                count += len(batch)
+                spans.append((batch[0].offset, batch[-1].offset, len(batch)))
         last_s = monotonic()
-    following = 0
+
+    next_offset = 0
     for first, last, length in spans:
-        if first != following or last - first + 1 != length:
-            raise ValueError(f"after message {following - 1}, {length} messages from {first} to {last} came")
-        following = last + 1
+        if first != next_offset or last - first + 1 != length:
+            raise ValueError(f"after message {next_offset - 1}, {length} messages from {first} to {last} came")
+        next_offset = last + 1
     return Measured(count, first_s, last_s)
 
 
 def send_each(ready: Ready, endpoints: list[str], queue: str, size: int, seconds: float) -> Measured:
     """Send one message at a time, and wait for its receipt."""
     body = os.urandom(size)
-    took_s: list[float] = []
+    latencies_s: list[float] = []
     with connect(endpoints) as client, client.producer(queue) as producer:
         for _ in range(WARM_UP):
             producer.send(body).wait(timeout=QUIET_S)
+
         ready()
-        first_s = before = monotonic()
-        while before < first_s + seconds:
+        first_s = previous_s = monotonic()
+        while previous_s < first_s + seconds:
             producer.send(body).wait(timeout=QUIET_S)
-            after = monotonic()
-            took_s.append(after - before)
-            before = after
-    return Measured(len(took_s), first_s, before, took_s)
+            now_s = monotonic()
+            latencies_s.append(now_s - previous_s)
+            previous_s = now_s
+    return Measured(len(latencies_s), first_s, previous_s, latencies_s)
 
 
 def send_paced(ready: Ready, endpoints: list[str], queue: str, size: int, messages: int, pause_s: float) -> Measured:
     """Send a message every `pause_s`. Each contains the time at which it was sent."""
-    pad = bytes(max(0, size - STAMP.size))
+    padding = bytes(max(0, size - STAMP.size))
     with connect(endpoints) as client, client.producer(queue) as producer:
         ready()
         first_s = monotonic()
         for number in range(messages):
             time.sleep(max(0.0, first_s + number * pause_s - monotonic()))
-            producer.send(STAMP.pack(monotonic()) + pad)
+            producer.send(STAMP.pack(monotonic()) + padding)
         producer.flush(timeout=QUIET_S)
         return Measured(messages, first_s, monotonic())
 
 
 def receive_stamped(ready: Ready, endpoints: list[str], queue: str, messages: int) -> Measured:
     """Receive the messages of `send_paced`, and measure how long each took."""
-    took_s: list[float] = []
+    latencies_s: list[float] = []
     with connect(endpoints) as client, client.consumer(queue, prefetch=100) as consumer:
         ready()
         first_s = monotonic()
-        while len(took_s) < messages:
+        while len(latencies_s) < messages:
             message = consumer.receive(timeout=QUIET_S)
             if message is None:
                 break
-            took_s.append(monotonic() - STAMP.unpack_from(message.body)[0])
+            latencies_s.append(monotonic() - STAMP.unpack_from(message.body)[0])
             message.ack()
-    return Measured(len(took_s), first_s, monotonic(), took_s)
+    return Measured(len(latencies_s), first_s, monotonic(), latencies_s)
 
 
 def receive_first(endpoints: list[str], queue: str) -> float:

@@ -39,26 +39,29 @@ def _measure(case: str, setting: Setting, scattered: bool) -> Row:
     daemon = setting.daemon
     if daemon is None:
         raise Refused(f"the case {case} measures the memory of a broker", "leave out --endpoint: it starts its own")
+
     queue = setting.queue(case)
     messages = max(BATCH, (setting.messages or MESSAGES) // BATCH * BATCH)
-    before = rss_anon_bytes(daemon.pid)
+    rss_before = rss_anon_bytes(daemon.pid)
     lead_s = 4.0 + messages / PUBLISHED_PER_SECOND
     publisher = (publish_due, (setting.endpoints, queue, setting.size, messages, lead_s, scattered))
     consumer = (receive_due, (setting.endpoints, queue, messages, lead_s, daemon.pid))
     sent, received = run_processes([publisher, consumer], PATIENCE_S + messages / PER_SECOND)
+
     info = setting.client.describe(queue)
     if info.done != messages:
         raise Refused(f"{queue}: only {info.done} of {messages} messages are done")
-    late_s = received.took_s
+
+    lateness_s = received.took_s
     # The broker's slowest disk commit is reported too, because it can explain a very late message.
     commit_max_ms = setting.client.status()["counters"]["commit_max_ms"]
     row = setting.row(case, 2, [received], received.count / (received.last_s - received.first_s), BATCH)
     return row | {
         "messages": messages,
-        "rss_growth_mb": round((received.extra["rss"] - before) / 1e6, 1),
+        "rss_growth_mb": round((received.extra["rss"] - rss_before) / 1e6, 1),
         "publish_rate": round(sent.count / (sent.last_s - sent.first_s)),
-        "late": sum(1 for one in late_s if one * 1000 > LATE_MS),
-        "max_ms": round(max(late_s) * 1000, 1),
+        "late": sum(1 for delay_s in lateness_s if delay_s * 1000 > LATE_MS),
+        "max_ms": round(max(lateness_s) * 1000, 1),
         "commit_max_ms": commit_max_ms,
     }
 
@@ -72,18 +75,24 @@ def publish_due(
     batches if `scattered` is true.
     """
     rng = Random(1)
-    mixed = messages if scattered else BATCH
-    order = [number for at in range(0, messages, mixed) for number in rng.sample(range(at, at + mixed), mixed)]
-    pad = os.urandom(max(0, size - DUE.size))
+    shuffle_size = messages if scattered else BATCH
+    order = [
+        number
+        for start in range(0, messages, shuffle_size)
+        for number in rng.sample(range(start, start + shuffle_size), shuffle_size)
+    ]
+    padding = os.urandom(max(0, size - DUE.size))
+
     with connect(endpoints) as client, client.producer(queue) as producer:
         ready()
         first_s = monotonic()
         start_s = time.time() + lead_s
-        for at in range(0, messages, BATCH):
-            dues = [start_s + number / PER_SECOND for number in order[at : at + BATCH]]
-            producer.send_many([DUE.pack(due) + pad for due in dues], dues=dues)
+        for start in range(0, messages, BATCH):
+            dues = [start_s + number / PER_SECOND for number in order[start : start + BATCH]]
+            producer.send_many([DUE.pack(due_s) + padding for due_s in dues], dues=dues)
         producer.flush(timeout=work.QUIET_S)
         last_s = monotonic()
+
     if time.time() > start_s:
         raise Refused(
             f"publishing ended {time.time() - start_s:.1f} s after the first message was due", "use fewer --messages"
@@ -93,24 +102,25 @@ def publish_due(
 
 def receive_due(ready: Ready, endpoints: list[str], queue: str, messages: int, lead_s: float, pid: int) -> Measured:
     """Receive the messages and measure how late each arrives. Raise Refused if a message arrives early."""
-    late_s: list[float] = []
+    lateness_s: list[float] = []
     with connect(endpoints) as client:
         ready()
         time.sleep(lead_s - 1.0)
         rss = rss_anon_bytes(pid)
         with client.consumer(queue, prefetch=work.PREFETCH) as consumer:
             first_s = monotonic()
-            while len(late_s) < messages:
-                taken = consumer.receive_many(work.RECEIVE, timeout=work.QUIET_S)
-                if not taken:
+            while len(lateness_s) < messages:
+                batch = consumer.receive_many(work.RECEIVE, timeout=work.QUIET_S)
+                if not batch:
                     break
-                now = time.time()
-                late_s += [now - DUE.unpack_from(message.body)[0] for message in taken]
-                consumer.ack_many(taken)
+                now_s = time.time()
+                lateness_s += [now_s - DUE.unpack_from(message.body)[0] for message in batch]
+                consumer.ack_many(batch)
             last_s = monotonic()
-    if late_s and min(late_s) < -0.002:  # Allow for due times being rounded to milliseconds.
-        raise Refused(f"a message came {-min(late_s):.3f} s before it was due")
-    return Measured(len(late_s), first_s, last_s, late_s, {"rss": rss})
+
+    if lateness_s and min(lateness_s) < -0.002:  # Allow for due times being rounded to milliseconds.
+        raise Refused(f"a message came {-min(lateness_s):.3f} s before it was due")
+    return Measured(len(lateness_s), first_s, last_s, lateness_s, {"rss": rss})
 
 
 DELAYED_CASES: Final = {"delayed": delayed, "scattered": scattered}

@@ -32,51 +32,57 @@ MAP_BYTES = 1 << 30
 Act = Callable[[], object]
 
 
-def send_and_compare(endpoint: str, queue: str, size: int, seconds: float, folder: Path, patience_s: float) -> Measured:
+def send_and_compare(
+    endpoint: str, queue: str, size: int, seconds: float, directory: Path, timeout_s: float
+) -> Measured:
     """Time single messages for `seconds`, alternating with bare ZeroMQ round trips and bare LMDB commits.
 
-    `folder` must be on the broker's disk. The result's `extra` holds `round_trip_s` and `commit_s`, the median times of
-    the two bare operations.
+    `directory` must be on the broker's disk. The result's `extra` holds `round_trip_s` and `commit_s`, the median
+    times of the two bare operations.
     """
     with closing(ReservedPorts()) as ports:
-        echo = ports.endpoint()
-        sender = (_take_turns, (endpoint, queue, size, seconds, str(folder), echo))
-        measured: Measured = run_processes([(_answer, (echo,)), sender], patience_s)[1]
-    return measured
+        echo_endpoint = ports.endpoint()
+        sender = (_take_turns, (endpoint, queue, size, seconds, str(directory), echo_endpoint))
+        measurement: Measured = run_processes([(_answer, (echo_endpoint,)), sender], timeout_s)[1]
+    return measurement
 
 
-def _take_turns(ready: Ready, endpoint: str, queue: str, size: int, seconds: float, folder: str, echo: str) -> Measured:
+def _take_turns(
+    ready: Ready, endpoint: str, queue: str, size: int, seconds: float, directory: str, echo_endpoint: str
+) -> Measured:
     body = os.urandom(size)
     with (
         connect(endpoint) as client,
         client.producer(queue) as producer,
-        _round_trip(echo, body) as round_trip,
-        _commit(folder, body) as commit,
+        _round_trip(echo_endpoint, body) as round_trip,
+        _commit(directory, body) as commit,
     ):
         ready()
 
         def send() -> None:
             producer.send(body).wait(timeout=QUIET_S)
 
-        for act in (send, round_trip, commit):
+        for action in (send, round_trip, commit):
             for _ in range(WARM_UP):
-                act()
+                action()
+
         sent_s: list[float] = []
         round_trips_s: list[float] = []
         commits_s: list[float] = []
         while sum(sent_s) < seconds:
-            for act, took_s in ((send, sent_s), (round_trip, round_trips_s), (commit, commits_s)):
+            for action, durations_s in ((send, sent_s), (round_trip, round_trips_s), (commit, commits_s)):
                 start_s = monotonic()
-                act()
-                took_s.append(monotonic() - start_s)
-    bare = {"round_trip_s": median(round_trips_s), "commit_s": median(commits_s)}
-    return Measured(len(sent_s), 0.0, sum(sent_s), sent_s, bare)
+                action()
+                durations_s.append(monotonic() - start_s)
+
+    medians_s = {"round_trip_s": median(round_trips_s), "commit_s": median(commits_s)}
+    return Measured(len(sent_s), 0.0, sum(sent_s), sent_s, medians_s)
 
 
-def bare_commits(size: int, seconds: float, folder: Path) -> Measured:
-    """Commit messages one at a time to an LMDB file in `folder`, to measure the limit of its disk."""
-    took_s: list[float] = []
-    with _commit(str(folder), os.urandom(size)) as commit:
+def bare_commits(size: int, seconds: float, directory: Path) -> Measured:
+    """Commit messages one at a time to an LMDB file in `directory`, to measure the limit of its disk."""
+    durations_s: list[float] = []
+    with _commit(str(directory), os.urandom(size)) as commit:
         for _ in range(WARM_UP):
             commit()
         first_s = last_s = monotonic()
@@ -84,8 +90,8 @@ def bare_commits(size: int, seconds: float, folder: Path) -> Measured:
             start_s = last_s
             commit()
             last_s = monotonic()
-            took_s.append(last_s - start_s)
-    return Measured(len(took_s), first_s, last_s, took_s)
+            durations_s.append(last_s - start_s)
+    return Measured(len(durations_s), first_s, last_s, durations_s)
 
 
 def _answer(ready: Ready, endpoint: str) -> None:
@@ -106,26 +112,26 @@ def _round_trip(endpoint: str, body: bytes) -> Iterator[Act]:
     with zmq.Context() as context, context.socket(zmq.DEALER) as socket:
         socket.connect(endpoint)
 
-        def act() -> None:
+        def round_trip() -> None:
             socket.send(body or b"x")
             socket.recv()
 
-        yield act
+        yield round_trip
         socket.send(b"")
         socket.recv()
 
 
 @contextmanager
-def _commit(folder: str, body: bytes) -> Iterator[Act]:
-    """Yield a function that commits `body` to an LMDB file in a temporary directory inside `folder`."""
+def _commit(directory: str, body: bytes) -> Iterator[Act]:
+    """Yield a function that commits `body` to an LMDB file in a temporary directory inside `directory`."""
     with (
-        tempfile.TemporaryDirectory(dir=folder) as temporary,
+        tempfile.TemporaryDirectory(dir=directory) as temporary,
         lmdb.open(temporary, map_size=MAP_BYTES + 10_000 * len(body), sync=True, metasync=True) as env,
     ):
         keys = iter(range(1 << 62))
 
-        def act() -> None:
+        def commit() -> None:
             with env.begin(write=True) as transaction:
                 transaction.put(next(keys).to_bytes(8, "big"), body, append=True)
 
-        yield act
+        yield commit

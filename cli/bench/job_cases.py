@@ -55,11 +55,11 @@ LOOK_S: Final = 0.01  # Seconds between checks of whether all jobs have finished
 class Pools:
     """The pools that a benchmark starts to run its jobs."""
 
-    def __init__(self, setting: Setting, folder: Path, tasks: str, ranks: int) -> None:
+    def __init__(self, setting: Setting, directory: Path, tasks_module: str, ranks: int) -> None:
         self._client = setting.client
-        module = f"penstock.cli.bench.{tasks}"
-        self._config = PoolConfig(tuple(setting.endpoints), QUEUE, module, ranks, state_dir=folder, memory=ranks)
-        self._log = folder / "pools.log"
+        module = f"penstock.cli.bench.{tasks_module}"
+        self._config = PoolConfig(tuple(setting.endpoints), QUEUE, module, ranks, state_dir=directory, memory=ranks)
+        self._log = directory / "pools.log"
         self._pools: list[PoolProcess] = []
 
     def start(self, count: int = 1) -> None:
@@ -75,14 +75,15 @@ class Pools:
 
     def time_jobs(self, task: str, arguments: list[dict[str, Any]]) -> float:
         """Run these jobs, and return how many seconds they took."""
-        done = self._client.describe(QUEUE).done
+        done_before = self._client.describe(QUEUE).done
         self._client.pause(QUEUE)
         jobs = self._client.submit_many(QUEUE, arguments, task=task)
-        began_s = monotonic()
+
+        started_s = monotonic()
         self._client.resume(QUEUE)
         # Wait for the last job first, because polling the count would take CPU time from the ranks.
         jobs[-1].result(PATIENCE_S)
-        return self.await_jobs(done + len(arguments)) - began_s
+        return self.await_jobs(done_before + len(arguments)) - started_s
 
     def await_jobs(self, done: int, dead: int = 0) -> float:
         """Wait until `done` jobs have succeeded and `dead` jobs have failed, and return the monotonic time.
@@ -94,18 +95,19 @@ class Pools:
             if monotonic() > deadline_s or any(pool.poll() is not None for pool in self._pools):
                 break
             time.sleep(LOOK_S)
+
         if (info.done, info.dead) != (done, dead):
-            last = "; ".join(self._log.read_text(errors="replace").splitlines()[-3:])
-            raise Refused(f"{info.done} jobs are done and {info.dead} failed, instead of {done} and {dead}", last)
+            log_tail = "; ".join(self._log.read_text(errors="replace").splitlines()[-3:])
+            raise Refused(f"{info.done} jobs are done and {info.dead} failed, instead of {done} and {dead}", log_tail)
         return monotonic()
 
 
 @contextmanager
-def _pools(setting: Setting, count: int, tasks: str = "job_tasks", ranks: int = RANKS) -> Iterator[Pools]:
+def _pools(setting: Setting, count: int, tasks_module: str = "job_tasks", ranks: int = RANKS) -> Iterator[Pools]:
     setting.client.create_queue(QUEUE, max_failures=1)
     try:
-        with tempfile.TemporaryDirectory(prefix="penstock-bench-") as folder:
-            pools = Pools(setting, Path(folder), tasks, ranks)
+        with tempfile.TemporaryDirectory(prefix="penstock-bench-") as directory:
+            pools = Pools(setting, Path(directory), tasks_module, ranks)
             try:
                 pools.start(count)
                 yield pools
@@ -128,30 +130,33 @@ def batch_jobs(setting: Setting) -> Row:
 def _tiny_jobs(setting: Setting, case: str, task: str) -> Row:
     jobs = setting.messages or TINY_JOBS
     with _pools(setting, 1) as pools:
-        began_s = _submit_at_once(setting.client, [(task, [{"n": n} for n in range(jobs)])])
-        took_s = pools.await_jobs(jobs) - began_s
+        started_s = _submit_at_once(setting.client, [(task, [{"n": n} for n in range(jobs)])])
+        took_s = pools.await_jobs(jobs) - started_s
     return _row(setting, case, jobs) | {"rate": round(jobs / took_s)}
 
 
 def fair_jobs(setting: Setting) -> Row:
     """Compare the tiny jobs of many tenants in a fair queue with as many jobs in a plain queue, alternating."""
     client = setting.client
-    each = max(1, (setting.messages or TINY_JOBS) // TENANTS)
-    arguments = [{"n": n} for n in range(each)]
+    jobs_per_tenant = max(1, (setting.messages or TINY_JOBS) // TENANTS)
+    arguments = [{"n": n} for n in range(jobs_per_tenant)]
     plain_s = 0.0
     fair_s = 0.0
+
     with _pools(setting, 1) as pools:
         for _ in range(TURNS):
             client.configure(QUEUE, fair_by=None)
             plain_s += pools.time_jobs("plain", arguments * TENANTS)
-            done = client.configure(QUEUE, fair_by="tenant").done
+
+            done_before = client.configure(QUEUE, fair_by="tenant").done
             client.pause(QUEUE)
             arrays = [client.submit_many(QUEUE, arguments, task="plain", tenant=tenant) for tenant in range(TENANTS)]
-            began_s = monotonic()
+            started_s = monotonic()
             client.resume(QUEUE)
             arrays[-1][-1].result(PATIENCE_S)
-            fair_s += pools.await_jobs(done + each * TENANTS) - began_s
-    jobs = TURNS * TENANTS * each
+            fair_s += pools.await_jobs(done_before + jobs_per_tenant * TENANTS) - started_s
+
+    jobs = TURNS * TENANTS * jobs_per_tenant
     return _row(setting, "fair_jobs", jobs) | {"rate": round(jobs / fair_s), "over_plain": round(plain_s / fair_s, 3)}
 
 
@@ -161,46 +166,49 @@ def millisecond_jobs(setting: Setting) -> Row:
     took_s = 0.0
     loop_s = 0.0
     with _pools(setting, 1, "mpi_tasks") as pools:
-        for turn in range(1, TURNS + 1):
+        for repetition in range(1, TURNS + 1):
             loop_s += setting.client.call(QUEUE, {"jobs": jobs, "seconds": 0.001}, task="loop", timeout=PATIENCE_S)
-            began_s = _submit_at_once(setting.client, [_sleeps(jobs, 0.001)])
+            started_s = _submit_at_once(setting.client, [_sleeps(jobs, 0.001)])
             # Each repetition adds one extra job: the call of the `loop` task.
-            took_s += pools.await_jobs(turn * (jobs + 1)) - began_s
+            took_s += pools.await_jobs(repetition * (jobs + 1)) - started_s
+
     row = _row(setting, "millisecond_jobs", TURNS * jobs)
     return row | {"rate": round(TURNS * jobs / took_s), "over_loop": round(loop_s / took_s, 3)}
 
 
 def mpi_batches(setting: Setting) -> Row:
     """Compare an MPI batch task with a plain batch task, a bare MPI loop and `mpi4py.futures`."""
-    tiny = [{"n": n} for n in range(setting.messages or TINY_JOBS)]
-    count = min(len(tiny), MILLISECOND_JOBS)
+    tiny_jobs = [{"n": n} for n in range(setting.messages or TINY_JOBS)]
+    count = min(len(tiny_jobs), MILLISECOND_JOBS)
     # The total seconds for each way of running the jobs, over all repetitions.
     took_s: defaultdict[str, float] = defaultdict(float)
+
     with _pools(setting, 1, "mpi_tasks") as pools:
         for _ in range(TURNS):
             for name, is_busy in (("sleep", False), ("busy", True)):
                 job = {"seconds": 0.001, "is_busy": is_busy}
-                loop = job | {"jobs": count}
-                took_s[f"{name} loop"] += setting.client.call(QUEUE, loop, task="loop", timeout=PATIENCE_S)
+                loop_arguments = job | {"jobs": count}
+                took_s[f"{name} loop"] += setting.client.call(QUEUE, loop_arguments, task="loop", timeout=PATIENCE_S)
                 took_s[name] += pools.time_jobs("mpi_work", [job] * count)
         # Run the tiny jobs last, because the broker is still storing their results afterwards.
         for task in ("batch", "mpi_batch") * TURNS:
-            took_s[task] += pools.time_jobs(task, tiny)
-    return _row(setting, "mpi_batches", TURNS * len(tiny)) | {
-        "rate": round(TURNS * len(tiny) / took_s["mpi_batch"]),
-        "batch_rate": round(TURNS * len(tiny) / took_s["batch"]),
+            took_s[task] += pools.time_jobs(task, tiny_jobs)
+
+    return _row(setting, "mpi_batches", TURNS * len(tiny_jobs)) | {
+        "rate": round(TURNS * len(tiny_jobs) / took_s["mpi_batch"]),
+        "batch_rate": round(TURNS * len(tiny_jobs) / took_s["batch"]),
         "over_batch": round(took_s["batch"] / took_s["mpi_batch"], 3),
         "ms_rate": round(TURNS * count / took_s["sleep"]),
         "over_loop": round(took_s["sleep loop"] / took_s["sleep"], 3),
         "over_busy_loop": round(took_s["busy loop"] / took_s["busy"], 3),
-        **_futures_rates(len(tiny), count),
+        **_futures_rates(len(tiny_jobs), count),
     }
 
 
 def _futures_rates(tiny_jobs: int, millisecond_jobs: int) -> Row:
     """Measure `mpi4py.futures` with as many workers as a pool has ranks. Raise Refused if it fails."""
-    with tempfile.TemporaryDirectory(prefix="penstock-bench-") as folder:
-        file = Path(folder, "rates.json")
+    with tempfile.TemporaryDirectory(prefix="penstock-bench-") as directory:
+        file = Path(directory, "rates.json")
         program = ["-m", "mpi4py.futures", "-m", f"{__package__}.mpi_futures"]
         _mpiexec("mpi4py.futures", RANKS + 1, *program, str(tiny_jobs), str(millisecond_jobs), str(file))
         rates: Row = json.loads(file.read_text())
@@ -213,14 +221,15 @@ def _mpiexec(name: str, ranks: int, *arguments: str) -> None:
     command = [launcher, "-n", str(ranks), sys.executable, "-P", *arguments]
     with tempfile.TemporaryFile() as log:
         with start_mpi(command, environment(ON_THIS_HOST, RANKS), log.fileno()) as process:
-            end = ChildEnd(process.pid)  # `process.wait` polls if it has a timeout, which would add up to 50 ms.
-            if not end.wait(PATIENCE_S):
+            child_end = ChildEnd(process.pid)  # `process.wait` polls if it has a timeout, which would add up to 50 ms.
+            if not child_end.wait(PATIENCE_S):
                 process.kill()
-            end.close()
+            child_end.close()
+
         if process.returncode != 0:
             log.seek(0)
-            last = "; ".join(log.read().decode(errors="replace").splitlines()[-3:])
-            raise Refused(f"{name} has failed with exit code {process.returncode}", last)
+            log_tail = "; ".join(log.read().decode(errors="replace").splitlines()[-3:])
+            raise Refused(f"{name} has failed with exit code {process.returncode}", log_tail)
 
 
 def collective_jobs(setting: Setting) -> Row:
@@ -229,18 +238,19 @@ def collective_jobs(setting: Setting) -> Row:
     The pool has one rank more than a job, so the time includes the start of a smaller world.
     """
     jobs = [{"n": n} for n in range(setting.messages or COLLECTIVE_JOBS)]
-    took_s = launched_s = 0.0
+    took_s = mpiexec_s = 0.0
     with _pools(setting, 1, "mpi_tasks", RANKS + 1) as pools:
         for _ in range(TURNS):
             took_s += pools.time_jobs("total", jobs)
-            began_s = monotonic()
+            started_s = monotonic()
             for n in range(LAUNCHES):
                 _mpiexec("mpiexec", RANKS, "-c", f"from mpi4py import MPI; MPI.COMM_WORLD.allreduce({n})")
-            launched_s += monotonic() - began_s
+            mpiexec_s += monotonic() - started_s
+
     rate = TURNS * len(jobs) / took_s
-    launched_rate = TURNS * LAUNCHES / launched_s
+    mpiexec_rate = TURNS * LAUNCHES / mpiexec_s
     row = _row(setting, "collective_jobs", TURNS * len(jobs))
-    return row | {"rate": round(rate), "over_mpiexec": round(rate / launched_rate, 1)}
+    return row | {"rate": round(rate), "over_mpiexec": round(rate / mpiexec_rate, 1)}
 
 
 def calls(setting: Setting) -> Row:
@@ -249,13 +259,14 @@ def calls(setting: Setting) -> Row:
     try:
         with _pools(setting, 1):
             caller = (call_both, (setting.endpoints, setting.seconds or 3.0))
-            measured, _ = run_processes([caller, (answer, (setting.endpoints,))], PATIENCE_S)
+            measurement, _ = run_processes([caller, (answer, (setting.endpoints,))], PATIENCE_S)
     finally:
         setting.client.delete(CONSUMED)
-    row = setting.row("calls", 1, [measured], measured.count / sum(measured.took_s), 1)
-    consumer_p50_ms = measured.extra["consumer_p50_s"] * 1000
+
+    row = setting.row("calls", 1, [measurement], measurement.count / sum(measurement.took_s), 1)
+    consumer_p50_ms = measurement.extra["consumer_p50_s"] * 1000
     return row | {
-        "jobs": measured.count,
+        "jobs": measurement.count,
         "consumer_p50_ms": round(consumer_p50_ms, 3),
         "p50_over_consumer": round(row["p50_ms"] / consumer_p50_ms, 2),
     }
@@ -266,8 +277,8 @@ def long_jobs(setting: Setting) -> Row:
     seconds = setting.seconds or ROUND_S
     jobs = 16
     with _pools(setting, 2) as pools:
-        began_s = _submit_at_once(setting.client, [_sleeps(jobs, seconds)])
-        makespan_s = pools.await_jobs(jobs) - began_s
+        started_s = _submit_at_once(setting.client, [_sleeps(jobs, seconds)])
+        makespan_s = pools.await_jobs(jobs) - started_s
     return _row(setting, "long_jobs", jobs) | _makespan(makespan_s, ideal_s(jobs, seconds, [0.0] * 2 * RANKS))
 
 
@@ -276,10 +287,10 @@ def mixed_jobs(setting: Setting) -> Row:
     seconds = setting.seconds or LONG_S
     jobs = 40
     with _pools(setting, 2) as pools:
-        began_s = _submit_at_once(setting.client, [_sleeps(QUICK_JOBS, 0.0), _sleeps(jobs, seconds)])
-        makespan_s = pools.await_jobs(QUICK_JOBS + jobs) - began_s
-    ideal = ideal_s(jobs, seconds, [0.0] * 2 * RANKS)
-    return _row(setting, "mixed_jobs", QUICK_JOBS + jobs) | _makespan(makespan_s, ideal)
+        started_s = _submit_at_once(setting.client, [_sleeps(QUICK_JOBS, 0.0), _sleeps(jobs, seconds)])
+        makespan_s = pools.await_jobs(QUICK_JOBS + jobs) - started_s
+    best_s = ideal_s(jobs, seconds, [0.0] * 2 * RANKS)
+    return _row(setting, "mixed_jobs", QUICK_JOBS + jobs) | _makespan(makespan_s, best_s)
 
 
 def wide_jobs(setting: Setting) -> Row:
@@ -291,15 +302,17 @@ def wide_jobs(setting: Setting) -> Row:
     seconds = setting.seconds or ROUND_S
     ranks = 4
     jobs = [(ranks, seconds), *[(1, seconds / 3)] * 4, *[(2, seconds), *[(1, seconds / 3)] * 4] * 2] * 4
+
     with _pools(setting, 2, ranks=ranks) as pools:
         setting.client.pause(QUEUE)
-        for width, each_s in jobs:
-            setting.client.submit(QUEUE, {"seconds": each_s}, task="sleep", memory=width)
-        began_s = monotonic()
+        for width, duration_s in jobs:
+            setting.client.submit(QUEUE, {"seconds": duration_s}, task="sleep", memory=width)
+        started_s = monotonic()
         setting.client.resume(QUEUE)
-        makespan_s = pools.await_jobs(len(jobs)) - began_s
-    ideal = sum(width * each_s for width, each_s in jobs) / (2 * ranks)
-    return _row(setting, "wide_jobs", len(jobs)) | _makespan(makespan_s, ideal)
+        makespan_s = pools.await_jobs(len(jobs)) - started_s
+
+    best_s = sum(width * duration_s for width, duration_s in jobs) / (2 * ranks)
+    return _row(setting, "wide_jobs", len(jobs)) | _makespan(makespan_s, best_s)
 
 
 def late_pool(setting: Setting) -> Row:
@@ -309,25 +322,28 @@ def late_pool(setting: Setting) -> Row:
     with _pools(setting, 1) as pools:
         _submit_at_once(setting.client, [_sleeps(QUICK_JOBS, 0.0)])
         pools.await_jobs(QUICK_JOBS)
+
         task, arguments = _sleeps(jobs, seconds)
-        began_s = monotonic()
+        started_s = monotonic()
         setting.client.submit_many(QUEUE, arguments, task=task)
         pools.start()
-        ready_s = monotonic() - began_s
-        makespan_s = pools.await_jobs(QUICK_JOBS + jobs) - began_s
-    ideal = ideal_s(jobs, seconds, [0.0] * RANKS + [ready_s] * RANKS)
-    return _row(setting, "late_pool", jobs) | _makespan(makespan_s, ideal)
+        ready_s = monotonic() - started_s
+        makespan_s = pools.await_jobs(QUICK_JOBS + jobs) - started_s
+
+    best_s = ideal_s(jobs, seconds, [0.0] * RANKS + [ready_s] * RANKS)
+    return _row(setting, "late_pool", jobs) | _makespan(makespan_s, best_s)
 
 
 def crashes(setting: Setting) -> Row:
     """Run jobs that draw random samples, some of which kill their process. No other job may fail or repeat a sample."""
     jobs = max(CRASH_EACH, setting.messages or SAMPLES)
-    submitted = [{"crash": number % CRASH_EACH == CRASH_EACH // 2} for number in range(jobs)]
-    expected = sum(not job["crash"] for job in submitted)
+    arguments = [{"crash": number % CRASH_EACH == CRASH_EACH // 2} for number in range(jobs)]
+    expected = sum(not job["crash"] for job in arguments)
     with _pools(setting, 1) as pools:
-        began_s = _submit_at_once(setting.client, [("sample", submitted)])
-        took_s = pools.await_jobs(expected, jobs - expected) - began_s
+        started_s = _submit_at_once(setting.client, [("sample", arguments)])
+        took_s = pools.await_jobs(expected, jobs - expected) - started_s
         samples = [outcome.value for outcome in setting.client.drain(QUEUE) if outcome.status == "done"]
+
     distinct = len(set(samples))
     if not distinct == len(samples) == expected:
         raise Refused(f"only {distinct} of {len(samples)} random samples are distinct")
@@ -380,26 +396,27 @@ def ideal_s(jobs: int, seconds: float, ready_s: list[float]) -> float:
 
 def call_both(ready: Ready, endpoints: list[str], seconds: float) -> Measured:
     """Time `client.call` on a pool and on an ordinary consumer, alternating so that other load affects both equally."""
-    took_s: dict[str, list[float]] = {QUEUE: [], CONSUMED: []}
+    latencies_s: dict[str, list[float]] = {QUEUE: [], CONSUMED: []}
     with connect(endpoints) as client:
 
         def call(queue: str, n: int) -> float:
-            began_s = monotonic()
+            started_s = monotonic()
             result = client.call(queue, {"n": n}, task="plain", timeout=work.QUIET_S)
             if result != n + 1:
                 raise ValueError(f"{queue} answered {result!r} for {n}")
-            return monotonic() - began_s
+            return monotonic() - started_s
 
         for n in range(work.WARM_UP):
             call(QUEUE, n)
+
         ready()
         first_s = monotonic()
         while monotonic() < first_s + seconds:
-            for queue, each in took_s.items():
-                each.append(call(queue, len(each)))
+            for queue, queue_latencies_s in latencies_s.items():
+                queue_latencies_s.append(call(queue, len(queue_latencies_s)))
         call(CONSUMED, -1)
-        extra = {"consumer_p50_s": median(took_s[CONSUMED])}
-        return Measured(len(took_s[QUEUE]), first_s, monotonic(), took_s[QUEUE], extra)
+        extra = {"consumer_p50_s": median(latencies_s[CONSUMED])}
+        return Measured(len(latencies_s[QUEUE]), first_s, monotonic(), latencies_s[QUEUE], extra)
 
 
 def answer(ready: Ready, endpoints: list[str]) -> None:
@@ -418,9 +435,9 @@ def _submit_at_once(client: Client, jobs: list[tuple[str, list[dict[str, Any]]]]
     client.pause(QUEUE)
     for task, arguments in jobs:
         client.submit_many(QUEUE, arguments, task=task)
-    began_s = monotonic()
+    started_s = monotonic()
     client.resume(QUEUE)
-    return began_s
+    return started_s
 
 
 def _sleeps(jobs: int, seconds: float) -> tuple[str, list[dict[str, Any]]]:
@@ -431,9 +448,9 @@ def _row(setting: Setting, case: str, jobs: int) -> Row:
     return {"case": case, "nodes": setting.nodes, "durability": setting.durability, "jobs": jobs}
 
 
-def _makespan(makespan_s: float, ideal: float) -> Row:
+def _makespan(makespan_s: float, best_s: float) -> Row:
     return {
         "makespan_s": round(makespan_s, 2),
-        "ideal_s": round(ideal, 2),
-        "over_ideal": round(makespan_s / ideal, 3),
+        "ideal_s": round(best_s, 2),
+        "over_ideal": round(makespan_s / best_s, 3),
     }

@@ -32,9 +32,9 @@ def best_rate(executor: Any, function: Callable[[Job], Any], jobs: list[Job], ch
     """Return the highest number of jobs per second, and the chunk size that reached it."""
     rates = []
     for chunk in chunks:
-        began_s = monotonic()
+        started_s = monotonic()
         results = list(executor.map(function, jobs, chunksize=chunk))
-        rates.append((round(len(results) / (monotonic() - began_s)), chunk))
+        rates.append((round(len(results) / (monotonic() - started_s)), chunk))
     return max(rates)
 
 

@@ -28,11 +28,11 @@ def work(seconds: float, is_busy: bool = False) -> None:
 def loop(comm: Any, jobs: int, seconds: float, is_busy: bool = False) -> float:
     """Run this rank's share of the jobs in a loop, and return the seconds that all ranks took."""
     comm.Barrier()
-    began_s = monotonic()
+    started_s = monotonic()
     for _ in range(comm.rank, jobs, comm.size):
         work(seconds, is_busy)
     comm.Barrier()
-    return monotonic() - began_s
+    return monotonic() - started_s
 
 
 @task(queue=QUEUE, name="mpi_batch", batch=True, ranks="all")

@@ -24,68 +24,72 @@ Ready = Callable[[], object]
 Work = tuple[Callable[..., Any], tuple[Any, ...]]
 
 
-def run_processes(works: Sequence[Work], patience_s: float) -> list[Any]:
+def run_processes(workloads: Sequence[Work], timeout_s: float) -> list[Any]:
     """Run each function in its own process and return their results. `ready()` is a barrier for all the processes.
 
-    Raise Refused with the error of the first function that fails, or Timeout after `patience_s` seconds.
+    Raise Refused with the error of the first function that fails, or Timeout after `timeout_s` seconds.
     """
-    barrier = _CONTEXT.Barrier(len(works))
-    members: list[tuple[SpawnProcess, Connection]] = []
+    barrier = _CONTEXT.Barrier(len(workloads))
+    children: list[tuple[SpawnProcess, Connection]] = []
     try:
-        for function, arguments in works:
-            here, there = _CONTEXT.Pipe(duplex=False)
+        for function, arguments in workloads:
+            reader, writer = _CONTEXT.Pipe(duplex=False)
             process = _CONTEXT.Process(
-                target=_run, args=(function, arguments, barrier, there, os.getpid()), daemon=True
+                target=_run, args=(function, arguments, barrier, writer, os.getpid()), daemon=True
             )
             process.start()
-            there.close()
-            members.append((process, here))
-        return _gather([here for _, here in members], monotonic() + READY_S + patience_s)
+            writer.close()
+            children.append((process, reader))
+        return _gather([reader for _, reader in children], monotonic() + READY_S + timeout_s)
     finally:
-        for process, here in members:
-            here.close()
+        for process, reader in children:
+            reader.close()
             process.kill()
             process.join()
 
 
-def _gather(ends: Sequence[Connection], deadline: float) -> list[Any]:
-    """Return the result of each process, in the order of the pipes in `ends`."""
-    answers: dict[Connection, Any] = {}
-    failed = False
-    while len(answers) < len(ends):
-        readable = wait([end for end in ends if end not in answers], timeout=max(0.0, deadline - monotonic()))
+def _gather(readers: Sequence[Connection], deadline_s: float) -> list[Any]:
+    """Return the result of each process, in the order of the pipes in `readers`."""
+    results: dict[Connection, Any] = {}
+    has_failed = False
+    while len(results) < len(readers):
+        readable = wait(
+            [reader for reader in readers if reader not in results], timeout=max(0.0, deadline_s - monotonic())
+        )
         if not readable:
             raise Timeout("the clients of the benchmark did not end in time")
-        for end in ends:
-            if end in readable:
-                good, answers[end] = _receive(end)
-                failed = failed or not good
+
+        for reader in readers:
+            if reader in readable:
+                is_ok, results[reader] = _receive(reader)
+                has_failed = has_failed or not is_ok
                 # A failure without a message means that the process was only waiting for another process, which failed.
-                if not good and answers[end] is not None:
-                    raise Refused(answers[end])
-    if failed:
+                if not is_ok and results[reader] is not None:
+                    raise Refused(results[reader])
+
+    if has_failed:
         raise Refused("the clients of the benchmark were not ready in time")
-    return [answers[end] for end in ends]
+    return [results[reader] for reader in readers]
 
 
-def _receive(end: Connection) -> tuple[bool, Any]:
+def _receive(reader: Connection) -> tuple[bool, Any]:
     try:
-        good, value = end.recv()
+        is_ok, value = reader.recv()
     except EOFError:
         return False, "a client of the benchmark died"
-    return bool(good), value
+    return bool(is_ok), value
 
 
 def _run(
-    function: Callable[..., Any], arguments: tuple[Any, ...], barrier: Barrier, end: Connection, parent: int
+    function: Callable[..., Any], arguments: tuple[Any, ...], barrier: Barrier, writer: Connection, parent_pid: int
 ) -> None:
     from threading import BrokenBarrierError
 
-    end_with_parent(parent)
+    end_with_parent(parent_pid)
     try:
-        end.send((True, function(lambda: barrier.wait(READY_S), *arguments)))
+        writer.send((True, function(lambda: barrier.wait(READY_S), *arguments)))
     except BrokenBarrierError:
-        end.send((False, None))
+        writer.send((False, None))
     except Exception as error:  # Send any error to the parent, which raises it as Refused.
         barrier.abort()
-        end.send((False, f"{type(error).__name__}: {error}"))
+        writer.send((False, f"{type(error).__name__}: {error}"))

@@ -31,11 +31,11 @@ def reuse(setting: Setting) -> Row:
     level = log.level
     expected = [*map(price, range(calls))]
 
-    def rate_of(run: Callable[[], list[Any]], wanted: list[Any] = expected) -> float:
-        began_s = time.perf_counter()
+    def measure_rate(run: Callable[[], list[Any]], expected_results: list[Any] = expected) -> float:
+        started_s = time.perf_counter()
         results = run()
-        took_s = time.perf_counter() - began_s
-        if results != wanted:
+        took_s = time.perf_counter() - started_s
+        if results != expected_results:
             raise Refused("the stored results differ from the computed results")
         return len(results) / took_s
 
@@ -45,20 +45,22 @@ def reuse(setting: Setting) -> Row:
             TemporaryDirectory() as directory,
             Executor.local(directory, max_workers=2, pickled_results=False) as study,
         ):
-            rate_of(lambda: [*study.map(price, range(calls))])
-            rate = rate_of(lambda: [*study.map(price, range(calls))])
+            measure_rate(lambda: [*study.map(price, range(calls))])
+            rate = measure_rate(lambda: [*study.map(price, range(calls))])
             client = submitter_of(study).client
             if client.describe(FUNCTIONS_QUEUE).next != calls:
                 raise Refused("the second run has submitted jobs")
-            read_rate = rate_of(client.job_array(f"{FUNCTIONS_QUEUE}/0-{calls - 1}").results)
+            read_rate = measure_rate(client.job_array(f"{FUNCTIONS_QUEUE}/0-{calls - 1}").results)
     finally:
         log.setLevel(level)
+
     row: Row = {"case": "reuse", "nodes": 1, "jobs": calls, "rate": round(rate), "read_rate": round(read_rate)}
     row["over_reading"] = round(read_rate / rate, 2)
+
     if find_spec("joblib") is not None:
         with TemporaryDirectory() as directory:
             cached = import_module("joblib").Memory(directory, verbose=0).cache(price)
-            some = expected[:JOBLIB_CALLS]
-            rates = [rate_of(lambda: [*map(cached, range(len(some)))], some) for _ in range(2)]
+            sample = expected[:JOBLIB_CALLS]
+            rates = [measure_rate(lambda: [*map(cached, range(len(sample)))], sample) for _ in range(2)]
         row |= {"joblib_rate": round(rates[1]), "over_joblib": round(rate / rates[1], 2)}
     return row

@@ -53,10 +53,12 @@ def queues(setting: Setting) -> Row:
     name = setting.queue("queues")
     client = setting.client
 
-    def make(number: int) -> None:
+    def create_queue(number: int) -> None:
         client.create_queue(f"{setting.prefix}.q{number}")
 
-    return _against_alone(setting, "queues", name, lambda lone: lone.create_queue(name), QUEUES, make)
+    return _against_alone(
+        setting, "queues", name, lambda lone_client: lone_client.create_queue(name), QUEUES, create_queue
+    )
 
 
 def groups(setting: Setting) -> Row:
@@ -65,10 +67,12 @@ def groups(setting: Setting) -> Row:
     client = setting.client
     client.create_topic(name)
 
-    def make(number: int) -> None:
+    def create_group(number: int) -> None:
         client.create_group(name, f"g{number}", "latest")
 
-    return _against_alone(setting, "groups", name, lambda lone: lone.create_topic(name), GROUPS, make)
+    return _against_alone(
+        setting, "groups", name, lambda lone_client: lone_client.create_topic(name), GROUPS, create_group
+    )
 
 
 def parked(setting: Setting) -> Row:
@@ -82,6 +86,7 @@ def parked(setting: Setting) -> Row:
         ],
         PATIENCE_S,
     )
+
     info = setting.client.describe(queue)
     if (info.next, info.done) != (messages, messages):
         raise Refused(f"{queue}: only {info.done} of {messages} messages are done")
@@ -91,18 +96,19 @@ def parked(setting: Setting) -> Row:
 
 def restarts(setting: Setting) -> Row:
     """Measure the broker's restart time with few and with many idle queues, as the median of RUNS restarts."""
-    took_s: list[float] = []
+    restart_times_s: list[float] = []
     with PrivateDaemon(f"[limits]\nqueues = {IDLE_QUEUES[-1]}\n") as daemon:
-        made = 0
-        for number in IDLE_QUEUES:
-            _create_queues(daemon.endpoint, range(made, number))
-            made = number
-            took_s.append(median(_restart_s(daemon) for _ in range(RUNS)))
+        created_count = 0
+        for count in IDLE_QUEUES:
+            _create_queues(daemon.endpoint, range(created_count, count))
+            created_count = count
+            restart_times_s.append(median(_restart_s(daemon) for _ in range(RUNS)))
         rss_bytes = rss_anon_bytes(daemon.pid)
+
     few, many = IDLE_QUEUES
     return {
         "case": "restarts", "nodes": 1, "durability": setting.durability, "made": many,
-        "restart_s": round(took_s[1], 2), "few_made": few, "few_restart_s": round(took_s[0], 2),
+        "restart_s": round(restart_times_s[1], 2), "few_made": few, "few_restart_s": round(restart_times_s[0], 2),
         "rss_anon_mb": round(rss_bytes / 1e6, 1),
     }  # fmt: skip
 
@@ -125,14 +131,14 @@ def overview(setting: Setting) -> Row:
             return result
 
         measure("list_cpu_ms", client.list_queues)
-        shown = measure("first_cpu_ms", client.overview)
-        for column, changed in (("one_cpu_ms", 1), ("all_cpu_ms", QUEUES)):
+        client_overview = measure("first_cpu_ms", client.overview)
+        for column, changed_count in (("one_cpu_ms", 1), ("all_cpu_ms", QUEUES)):
             body = wire.pack_payload([bytes(setting.size)])
             _request_all(
                 daemon.endpoint,
-                [Request("append", {"queue": f"idle{number}", "count": 1}, body) for number in range(changed)],
+                [Request("append", {"queue": f"idle{number}", "count": 1}, body) for number in range(changed_count)],
             )
-            measure(column, shown.refresh)
+            measure(column, client_overview.refresh)
     return row
 
 
@@ -140,12 +146,13 @@ def demand(setting: Setting) -> Row:
     """Measure the broker's CPU time for `demand` on a million jobs of 60 tasks, for the first and later calls."""
     headers: wire.Headers = [{TASK: f"task{number % KINDS}"} for number in range(KINDS_BATCH)]
     batch = wire.pack_payload([bytes(setting.size)] * KINDS_BATCH, headers)
-    append = {"queue": "kinds", "count": KINDS_BATCH}
+    append_args = {"queue": "kinds", "count": KINDS_BATCH}
     with PrivateDaemon() as daemon, connect(daemon.endpoint) as client:
         client.create_queue("kinds")
         for _ in range(KINDS_BATCHES):
-            _request_all(daemon.endpoint, [Request("append", append, batch)])
+            _request_all(daemon.endpoint, [Request("append", append_args, batch)])
         client.snapshot_node()  # Write a checkpoint now, so that none happens during the measurement.
+
         took_ms: list[float] = []
         with client.consumer("kinds", tasks=["task1"], prefetch=0) as consumer:
             for _ in range(1 + ASKED):
@@ -179,9 +186,9 @@ def _request_all(endpoint: str, requests: Sequence[Request]) -> None:
 
 def _restart_s(daemon: PrivateDaemon) -> float:
     daemon.stop()
-    began_s = monotonic()
+    started_s = monotonic()
     daemon.start()
-    return monotonic() - began_s
+    return monotonic() - started_s
 
 
 SCALE_CASES: Final[dict[str, Callable[[Setting], Row]]] = {
@@ -196,8 +203,8 @@ SCALE_CASES: Final[dict[str, Callable[[Setting], Row]]] = {
 
 def wait_parked(ready: Ready, endpoints: list[str], queue: str, parked: int, sessions: int, messages: int) -> Measured:
     """Keep `parked` pull requests waiting at the broker, and measure each message's time from publish to arrival."""
-    took_s: list[float] = []
-    all_came = Event()
+    latencies_s: list[float] = []
+    all_arrived = Event()
     connections = [
         Connection(endpoints, {"version": wire.VERSION, "client": "bench"}, round(work.QUIET_S * 1000))
         for _ in range(sessions)
@@ -205,18 +212,19 @@ def wait_parked(ready: Ready, endpoints: list[str], queue: str, parked: int, ses
 
     def park(connection: Connection) -> None:
         args = {"queue": queue, "messages": 1, "wait_ms": WAIT_MS}
-        connection.ask(Request("pull", args, wait_ms=WAIT_MS, then=lambda request: came(connection, request)))
+        connection.ask(Request("pull", args, wait_ms=WAIT_MS, then=lambda request: on_delivery(connection, request)))
 
-    def came(connection: Connection, request: Request) -> None:
+    def on_delivery(connection: Connection, request: Request) -> None:
         now_s = monotonic()
         if request.error is not None or request.body["lease"] is None:
             return  # The connection is closing.
         (body,), _ = wire.unpack_payload(request.data or b"")
-        took_s.append(now_s - STAMP.unpack_from(body)[0])
+        latencies_s.append(now_s - STAMP.unpack_from(body)[0])
+
         ranges = [[first, count] for first, count, *_ in request.body["ranges"]]
-        acked = all_came.set if len(took_s) == messages else lambda: None
+        on_acked = all_arrived.set if len(latencies_s) == messages else lambda: None
         args = {"lease": request.body["lease"], "ranges": ranges}
-        connection.ask(Request("ack", args, then=lambda request: acked()))
+        connection.ask(Request("ack", args, then=lambda request: on_acked()))
         park(connection)
 
     try:
@@ -226,11 +234,12 @@ def wait_parked(ready: Ready, endpoints: list[str], queue: str, parked: int, ses
             connection = connections[number % sessions]
             with connection.lock:
                 park(connection)
+
         _await_parked(endpoints, parked)
         ready()
         first_s = monotonic()
-        all_came.wait(messages / PER_SECOND + work.QUIET_S)
-        return Measured(len(took_s), first_s, monotonic(), took_s)
+        all_arrived.wait(messages / PER_SECOND + work.QUIET_S)
+        return Measured(len(latencies_s), first_s, monotonic(), latencies_s)
     finally:
         for connection in connections:
             connection.close()
@@ -245,39 +254,50 @@ def _await_parked(endpoints: list[str], parked: int) -> None:
 
 
 def _against_alone(
-    setting: Setting, case: str, name: str, make_lone: Callable[[Client], Any], number: int, make: Callable[[int], Any]
+    setting: Setting,
+    case: str,
+    name: str,
+    create_lone: Callable[[Client], Any],
+    count: int,
+    create_extra: Callable[[int], Any],
 ) -> Row:
-    """Compare publishing on a broker that has `number` extra queues or groups with publishing on a broker without them.
+    """Compare publishing on a broker that has `count` extra queues or groups with publishing on a broker without them.
 
     The measurements alternate, so that other load on the machine affects both brokers.
     """
     if setting.daemon is None:
         raise Refused(f"the case {case} measures the memory of a broker", "leave out --endpoint: it starts its own")
+
     rss_bytes = rss_anon_bytes(setting.daemon.pid)
-    began_s = monotonic()
-    for at in range(number):
-        make(at)
-    create_rate = number / (monotonic() - began_s)
+    started_s = monotonic()
+    for number in range(count):
+        create_extra(number)
+    create_rate = count / (monotonic() - started_s)
     rss_growth_bytes = rss_anon_bytes(setting.daemon.pid) - rss_bytes
+
     rates: dict[str, list[float]] = {"lone": [], "one of many": []}
-    times: dict[str, list[Measured]] = {"lone": [], "one of many": []}
+    latency_runs: dict[str, list[Measured]] = {"lone": [], "one of many": []}
     with PrivateDaemon() as daemon, connect(daemon.endpoint) as client:
-        make_lone(client)
+        create_lone(client)
         for _ in range(RUNS):
-            for which, endpoints in (("lone", [daemon.endpoint]), ("one of many", setting.endpoints)):
-                sent = (work.publish, (endpoints, name, setting.size, setting.messages or MESSAGES))
-                rates[which] += [one.count / (one.last_s - one.first_s) for one in run_processes([sent], PATIENCE_S)]
-                each = (work.send_each, (endpoints, name, setting.size, setting.seconds or EACH_S))
-                times[which] += run_processes([each], PATIENCE_S)
+            for broker, endpoints in (("lone", [daemon.endpoint]), ("one of many", setting.endpoints)):
+                publisher = (work.publish, (endpoints, name, setting.size, setting.messages or MESSAGES))
+                rates[broker] += [
+                    measurement.count / (measurement.last_s - measurement.first_s)
+                    for measurement in run_processes([publisher], PATIENCE_S)
+                ]
+                sender = (work.send_each, (endpoints, name, setting.size, setting.seconds or EACH_S))
+                latency_runs[broker] += run_processes([sender], PATIENCE_S)
+
     lone_rate = median(rates["lone"])
     rate = median(rates["one of many"])
-    lone = setting.row(case, 1, times["lone"], lone_rate)
-    return setting.row(case, 1, times["one of many"], rate) | {
-        "made": number,
+    lone_row = setting.row(case, 1, latency_runs["lone"], lone_rate)
+    return setting.row(case, 1, latency_runs["one of many"], rate) | {
+        "made": count,
         "create_rate": round(create_rate),
         "rss_growth_mb": round(rss_growth_bytes / 1e6, 1),
         "lone_rate": round(lone_rate),
         "ratio": round(rate / lone_rate, 3),
-        "lone_p50_ms": lone["p50_ms"],
-        "lone_p99_ms": lone["p99_ms"],
+        "lone_p50_ms": lone_row["p50_ms"],
+        "lone_p99_ms": lone_row["p99_ms"],
     }

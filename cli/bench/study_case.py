@@ -49,10 +49,10 @@ def study(setting: Setting) -> Row:
     row: Row = {"case": "study", "nodes": 1, "size": RESULT_BYTES, "durability": setting.durability, "jobs": jobs}
     with PrivateDaemon() as daemon, connect(daemon.endpoint) as client, _memory_of(daemon.pid, row):
 
-        def measure(step: str, act: Callable[[], object]) -> None:
+        def measure(step: str, action: Callable[[], object]) -> None:
             daemon_s = cpu_s(daemon.pid)
             client_s = process_time()
-            act()
+            action()
             row[f"{step}_daemon_ms"] = round((cpu_s(daemon.pid) - daemon_s) / jobs * 1000, 4)
             row[f"{step}_client_ms"] = round((process_time() - client_s) / jobs * 1000, 4)
 
@@ -61,7 +61,10 @@ def study(setting: Setting) -> Row:
         _work(daemon.endpoint, jobs)
         array = client.job_array(f"{QUEUE}/0-{jobs - 1}")
         measure("wait", array.wait)
-        measure("read", lambda: _check(row, sum(len(it.data or b"") > RESULT_BYTES for it in array.iter_outcomes())))
+        measure(
+            "read",
+            lambda: _check(row, sum(len(outcome.data or b"") > RESULT_BYTES for outcome in array.iter_outcomes())),
+        )
         measure("retry", lambda: _check_retried(row, len(array.retry())))
         _work(daemon.endpoint, row["failed"])
         measure("csv", lambda: _save(client, jobs))
@@ -80,29 +83,29 @@ def _check_retried(row: Row, retried: int) -> None:
 
 
 def _save(client: Client, jobs: int) -> None:
-    with tempfile.TemporaryDirectory() as folder:
-        save_csv(client.job_array(f"{QUEUE}/0-{jobs - 1}"), str(Path(folder, "study.csv")))
+    with tempfile.TemporaryDirectory() as directory:
+        save_csv(client.job_array(f"{QUEUE}/0-{jobs - 1}"), str(Path(directory, "study.csv")))
 
 
 @contextmanager
-def _memory_of(daemon: int, row: Row) -> Iterator[None]:
+def _memory_of(daemon_pid: int, row: Row) -> Iterator[None]:
     """Record the peak memory of the broker and of this process in `row` while the block runs."""
-    ended = Event()
-    most = {"daemon_mb": 0.0, "client_mb": 0.0}
+    stop_event = Event()
+    peaks_mb = {"daemon_mb": 0.0, "client_mb": 0.0}
 
-    def look() -> None:
-        while not ended.wait(LOOK_S):
-            for name, pid in (("daemon_mb", daemon), ("client_mb", os.getpid())):
-                most[name] = max(most[name], round(rss_anon_bytes(pid) / 1e6, 1))
+    def sample_memory() -> None:
+        while not stop_event.wait(LOOK_S):
+            for name, pid in (("daemon_mb", daemon_pid), ("client_mb", os.getpid())):
+                peaks_mb[name] = max(peaks_mb[name], round(rss_anon_bytes(pid) / 1e6, 1))
 
-    thread = Thread(target=look, name="memory")
+    thread = Thread(target=sample_memory, name="memory")
     thread.start()
     try:
         yield
     finally:
-        ended.set()
+        stop_event.set()
         thread.join()
-        row |= most
+        row |= peaks_mb
 
 
 def _work(endpoint: str, jobs: int) -> None:
@@ -121,9 +124,12 @@ def end_jobs(ready: Ready, endpoints: list[str], jobs: int) -> None:
             if not messages:
                 raise ValueError(f"{jobs} jobs did not come")
             jobs -= len(messages)
-            consumer.reject_many([each for each in messages if each.offset % FAILED_EACH == 0], error="no disk")
-            done = [each for each in messages if each.offset % FAILED_EACH]
-            done.sort(key=lambda each: (each.offset // RANKS % RANKS, each.offset))
-            for first in range(0, len(done), COMPLETED):
-                some = done[first : first + COMPLETED]
-                consumer.complete_many(some, [result] * len(some))
+
+            consumer.reject_many(
+                [message for message in messages if message.offset % FAILED_EACH == 0], error="no disk"
+            )
+            successes = [message for message in messages if message.offset % FAILED_EACH]
+            successes.sort(key=lambda message: (message.offset // RANKS % RANKS, message.offset))
+            for first in range(0, len(successes), COMPLETED):
+                chunk = successes[first : first + COMPLETED]
+                consumer.complete_many(chunk, [result] * len(chunk))

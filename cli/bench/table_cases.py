@@ -53,26 +53,30 @@ def tables(setting: Setting) -> Row:
     seconds = setting.seconds or 10.0
     waits_s: list[float] = []
     commits_s: list[float] = []
-    written: list[Measured] = []
+    write_runs: list[Measured] = []
+
     with PrivateDaemon() as daemon:
         empty_restart_s = _restart_s(daemon)
         with connect(daemon.endpoint) as client:
             client.create_queue(TABLE + ".queue")
+
         before_bytes = rss_anon_bytes(daemon.pid)
         (loaded,) = run_processes([(load, (daemon.endpoint, rows, setting.size))], PATIENCE_S)
         growth_bytes = rss_anon_bytes(daemon.pid) - before_bytes
         restart_s = _restart_s(daemon)
+
         endpoints = [daemon.endpoint]
-        each_s = seconds / ROUNDS
+        round_s = seconds / ROUNDS
         with _bare_commits(daemon.folder, rows, setting.size) as commit:
             for number in range(ROUNDS):
-                writer = (write_at_random, (daemon.endpoint, rows, setting.size, each_s, number))
-                sender = (send_each, (endpoints, TABLE + ".queue", setting.size, each_s))
-                some, sent = run_processes([writer, sender], PATIENCE_S)
-                written.append(some)
+                writer = (write_at_random, (daemon.endpoint, rows, setting.size, round_s, number))
+                sender = (send_each, (endpoints, TABLE + ".queue", setting.size, round_s))
+                write_run, sent = run_processes([writer, sender], PATIENCE_S)
+                write_runs.append(write_run)
                 waits_s += sent.took_s
                 commits_s += [commit() for _ in range(COMMITS)]
-    rate = sum(it.count for it in written) / sum(it.last_s - it.first_s for it in written)
+
+    rate = sum(run.count for run in write_runs) / sum(run.last_s - run.first_s for run in write_runs)
     wait_ms = max(waits_s) * 1000
     commit_ms = max(commits_s) * 1000
     return {
@@ -86,9 +90,9 @@ def tables(setting: Setting) -> Row:
 
 def _restart_s(daemon: PrivateDaemon) -> float:
     daemon.stop()
-    began_s = monotonic()
+    started_s = monotonic()
     daemon.start()
-    return monotonic() - began_s
+    return monotonic() - started_s
 
 
 def _key(number: int) -> str:
@@ -119,10 +123,11 @@ def load(ready: Ready, endpoint: str, rows: int, size: int) -> Measured:
         for first in range(0, rows, LOADED_AT_ONCE):
             connection.do_all([_put([*range(first, min(rows, first + LOADED_AT_ONCE))], value)])
         last_s = monotonic()
-        info = Request("describe", {"name": TABLE})
-        connection.do_all([info])
-        if info.body["rows"] != rows:
-            raise Refused(f"the table has {info.body['rows']} of {rows} rows")
+
+        describe_request = Request("describe", {"name": TABLE})
+        connection.do_all([describe_request])
+        if describe_request.body["rows"] != rows:
+            raise Refused(f"the table has {describe_request.body['rows']} of {rows} rows")
     return Measured(rows, first_s, last_s)
 
 
@@ -142,12 +147,12 @@ def write_at_random(ready: Ready, endpoint: str, rows: int, size: int, seconds: 
 
 
 @contextmanager
-def _bare_commits(folder: Path, rows: int, size: int) -> Iterator[Callable[[], float]]:
-    """Fill a bare LMDB file with `rows` rows. Yield a function that times a commit of COMMITTED random rows."""
+def _bare_commits(directory: Path, rows: int, size: int) -> Iterator[Callable[[], float]]:
+    """Fill a bare LMDB file with `rows` rows. Yield a function that times a commit of CHECKPOINT_ROWS random rows."""
     rng = Random(1)
     value = os.urandom(size)
     with (
-        tempfile.TemporaryDirectory(dir=folder) as temporary,
+        tempfile.TemporaryDirectory(dir=directory) as temporary,
         lmdb.open(temporary, map_size=MAP_BYTES, sync=True, metasync=True) as env,
     ):
         with env.begin(write=True) as transaction:

@@ -42,25 +42,30 @@ def _read_file(ctx: click.Context, param: click.Parameter, path: Path | None) ->
         return
     text = read_text(path)
     try:
-        found = parse_toml(text)
+        settings = parse_toml(text)
     except ValueError as error:
         raise InvalidArgument(f"{path} is not valid TOML: {error}") from error
-    known = {each.name: each for each in ctx.command.params}
-    if unknown := [key for key in found if key.replace("-", "_") not in known]:
+
+    params_by_name = {command_param.name: command_param for command_param in ctx.command.params}
+    if unknown := [key for key in settings if key.replace("-", "_") not in params_by_name]:
         raise InvalidArgument(
             f"{path} has the unknown key {unknown[0]}", "use the option names of `penstock alloc add` as keys"
         )
-    values = {key.replace("-", "_"): value for key, value in found.items()}
-    ctx.default_map = {key: _as_given(path, known[key], value) for key, value in values.items()}
+
+    values = {key.replace("-", "_"): value for key, value in settings.items()}
+    ctx.default_map = {key: _as_given(path, params_by_name[key], value) for key, value in values.items()}
 
 
 def _as_given(path: Path, option: click.Parameter, value: Any) -> Any:
     """Convert a value from the TOML file to its command-line form. A repeatable option accepts a list or one value."""
     takes_several = option.nargs == -1 or getattr(option, "multiple", False) or option.name == "tasks"
     values = value if takes_several and isinstance(value, list) else [value]
-    if wrong := [each for each in values if not isinstance(each, (str, int, float))]:
+    if invalid_items := [item for item in values if not isinstance(item, (str, int, float))]:
         example = '["one", "two"]' if takes_several else '"one"'
-        raise InvalidArgument(f"{path} has {wrong[0]!r} for the key {option.name}", f"write {option.name} = {example}")
+        raise InvalidArgument(
+            f"{path} has {invalid_items[0]!r} for the key {option.name}", f"write {option.name} = {example}"
+        )
+
     if isinstance(option.type, click.types.IntParamType):
         if isinstance(value, bool) or (isinstance(value, float) and not value.is_integer()):
             raise InvalidArgument(
@@ -68,9 +73,10 @@ def _as_given(path: Path, option: click.Parameter, value: Any) -> Any:
             )
     elif isinstance(option.type, click.Path) and not isinstance(value, str):
         raise InvalidArgument(f"{path} has {value!r} for the key {option.name}", f'write {option.name} = "{value}"')
+
     if option.name == "tasks":
         return ",".join(map(str, values))
-    return [str(each) for each in values] if takes_several else value
+    return [str(item) for item in values] if takes_several else value
 
 
 COUNT = click.IntRange(min=1)
@@ -168,8 +174,8 @@ SETTINGS = (
 
 
 def settings_options(function: F) -> F:
-    for each in reversed(SETTINGS):
-        function = each(function)
+    for add_option in reversed(SETTINGS):
+        function = add_option(function)
     return function
 
 
@@ -230,12 +236,14 @@ def add(options: Options, /, name: str, table: str, replace: bool, **values: Any
     for key in ("time", "idle", "save"):
         values[f"{key}_ms"] = round(values.pop(key) * 1000)
     values |= {"queues": values.pop("queue"), "memory_bytes": values.pop("memory")}
-    folder = Path(expand_home(str(values["folder"]), "folder", Path()))
-    values |= {"manager": values["manager"] or found_manager(), "folder": str(folder.absolute())}
+    directory = Path(expand_home(str(values["folder"]), "folder", Path()))
+    values |= {"manager": values["manager"] or found_manager(), "folder": str(directory.absolute())}
+
     settings = Allocator(**values, resumed_ms=_now_ms())
     check_options(MANAGERS[settings.manager], settings.options)
     for grant in settings.scope:
         Grant.parse(grant)
+
     with options.connect() as client:
         for queue in settings.queue_names:
             client.create_queue(queue, exist_ok=True)
@@ -257,9 +265,11 @@ def list_(options: Options, table: str) -> None:
 
     with options.connect() as client:
         records = Records(client, table)
-        found = [records.get(name) for name in records.names()]
-        jobs = [sum(kind.ready for kind in records.demand(each.settings)) for each in found]
-        rows = [_row(each) | {"jobs": number} for each, number in zip(found, jobs, strict=True)]
+        allocators = [records.get(name) for name in records.names()]
+        job_counts = [sum(kind.ready for kind in records.demand(allocator.settings)) for allocator in allocators]
+        rows = [
+            _row(allocator) | {"jobs": job_count} for allocator, job_count in zip(allocators, job_counts, strict=True)
+        ]
     output.rows(rows, LISTED, options.json)
 
 
@@ -276,10 +286,13 @@ def show(options: Options, name: str, table: str) -> None:
 
     with options.connect() as client:
         records = Records(client, table).get(name)
+
     settings = {key: value for key, value in records.settings.to_row().items() if key not in ("state", "resumed_ms")}
-    found = _row(records) | {"settings": settings}
-    allocations = [each.to_row() for each in sorted(records.allocations, key=lambda each: each.made_ms)]
-    output.one(found | ({"allocations": allocations} if options.json else {}), options.json)
+    row = _row(records) | {"settings": settings}
+    allocations = [
+        allocation.to_row() for allocation in sorted(records.allocations, key=lambda allocation: allocation.made_ms)
+    ]
+    output.one(row | ({"allocations": allocations} if options.json else {}), options.json)
     if not options.json:
         output.section("allocations", allocations, ALLOCATIONS)
 
@@ -307,10 +320,10 @@ def explain(options: Options, name: str, table: str) -> None:
 
     with options.connect() as client:
         records = Records(client, table)
-        found = records.get(name)
+        allocator = records.get(name)
         agent, has_agent = records.agent(_now_ms())
-        why = reasons(found, records.seen(found, _now_ms()), agent, has_agent)
-    output.rows((each._asdict() for each in why), ("code", "text"), options.json)
+        explanations = reasons(allocator, records.seen(allocator, _now_ms()), agent, has_agent)
+    output.rows((reason._asdict() for reason in explanations), ("code", "text"), options.json)
 
 
 @alloc.command()
@@ -369,15 +382,17 @@ def log(options: Options, allocation: str, table: str) -> None:
             f"{allocation} is not the name of an allocation",
             f"give NAME/TAG: `penstock alloc show {name}` lists the tags",
         )
+
     with options.connect() as client:
         records = Records(client, table)
         text = records.output(name, tag)
-        found = next((each for each in records.get(name).allocations if each.tag == tag), None)
-    if found is None:
+        record = next((candidate for candidate in records.get(name).allocations if candidate.tag == tag), None)
+
+    if record is None:
         raise NotFound(f"there is no allocation {allocation}", f"`penstock alloc show {name}` lists them")
     if text is None:
         try:
-            text = Path(found.output).read_text(errors="replace")
+            text = Path(record.output).read_text(errors="replace")
         except OSError as error:
             raise NotFound(f"{allocation} has no output that can be read from this machine: {error}") from error
     output.print_text(text)
@@ -443,8 +458,8 @@ def agent(options: Options, once: bool, every: float, table: str) -> int:
     log_to_stderr("info", "agent")
     stopping = threading.Event()
     signals = stop_by_signal(stopping.set)
-    is_patient = not once and options.timeout is None
-    client = connected(options.connect, stopping) if is_patient else options.connect()
+    waits_for_broker = not once and options.timeout is None
+    client = connected(options.connect, stopping) if waits_for_broker else options.connect()
     if client is not None:
         with client:
             run_agent(client, options.endpoints, table, every, once, stopping)
@@ -463,14 +478,14 @@ def _change(options: Options, name: str, table: str, **changes: Any) -> None:
 
 
 def _row(records: AllocatorRecords) -> dict[str, Any]:
-    alive = [each for each in records.allocations if each.is_alive]
-    working = sum(each.nodes for each in alive if each.started_ms)
+    live_allocations = [allocation for allocation in records.allocations if allocation.is_alive]
+    working_nodes = sum(allocation.nodes for allocation in live_allocations if allocation.started_ms)
     return {
         "name": records.name,
         "state": records.settings.state,
         "queues": records.settings.queues,
-        "working": working,
-        "waiting": sum(each.nodes for each in alive) - working,
+        "working": working_nodes,
+        "waiting": sum(allocation.nodes for allocation in live_allocations) - working_nodes,
         "max_nodes": records.settings.max_nodes,
     }
 

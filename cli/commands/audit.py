@@ -139,13 +139,16 @@ def verify(options: Options, file: Path | None, data: Path | None, hashes: tuple
         raise InvalidArgument(
             f"there are no records in {file or data or 'the audit log'}", "export them: penstock audit list --json"
         )
+
     if options.json:
         output.print_json(report._asdict() | {"faults": [fault._asdict() for fault in report.faults]})
     else:
         output.section("fault", (fault._asdict() for fault in report.faults), ("number", "why"))
         newest = f"SHA-256 {report.newest}" if report.newest else None
-        found = f"{report.records}, from {report.first} to {report.last}"
-        output.one({"records": found, "newest": newest, "proven": _proven(report, file is not None)}, as_json=False)
+        record_range = f"{report.records}, from {report.first} to {report.last}"
+        output.one(
+            {"records": record_range, "newest": newest, "proven": _proven(report, file is not None)}, as_json=False
+        )
     return FAILED if report.faults else OK
 
 
@@ -154,13 +157,15 @@ def _proven(report: Report, is_file: bool) -> str:
     if report.faults:
         return "nothing, since there are faults"
     if report.proven:
-        later = f"; {report.proven + 1} to {report.last} only fit to them" if report.proven < report.last else ""
-        return f"{report.first} to {report.proven} are as they were when the broker logged that hash{later}"
+        unproven_note = (
+            f"; {report.proven + 1} to {report.last} only fit to them" if report.proven < report.last else ""
+        )
+        return f"{report.first} to {report.proven} are as they were when the broker logged that hash{unproven_note}"
     if is_file:
-        before = f"before {report.first} and " if report.first > 1 else ""
+        missing_before = f"before {report.first} and " if report.first > 1 else ""
         return (
-            f"only that they fit together: {report.last} may have been changed, and others may be missing {before}"
-            f"after {report.last}. Give a hash from the log of a broker as --hash"
+            f"only that they fit together: {report.last} may have been changed, and others may be missing "
+            f"{missing_before}after {report.last}. Give a hash from the log of a broker as --hash"
         )
     return (
         "only that they fit together, up to the newest that the broker knows: who can write to its disk can write them "
@@ -177,6 +182,7 @@ def _report(options: Options, file: Path | None, data: Path | None, hashes: tupl
             for line in lines:
                 verifier.add(line.rstrip("\r\n"))
         return verifier.end(expected=hashes)
+
     if data is not None:
         from ...broker.offline.audit import verify_folder  # Imported late, so that --help does not load lmdb.
 
@@ -184,5 +190,6 @@ def _report(options: Options, file: Path | None, data: Path | None, hashes: tupl
         if stored.unwritten:
             output.note(f"{stored.unwritten} changes have no record yet: the next start of the broker adds them")
         return stored.report
+
     with options.connect() as client:
         return client.verify_audit(hashes)

@@ -35,8 +35,8 @@ def list_clients(options: Options) -> None:
     On a replicated broker the primary answers, whichever node --endpoint names. Clients that only read from a single
     node, as with --local, are not listed.
     """
-    with options.connect() as connected:
-        output.rows(map(_row, connected.users.clients()), COLUMNS, options.json)
+    with options.connect() as connection:
+        output.rows(map(_row, connection.users.clients()), COLUMNS, options.json)
 
 
 @client.command()
@@ -51,8 +51,8 @@ def kick(options: Options, id: int) -> None:
     also disconnect it. A client that was publishing or settling messages may get a SessionExpired error, because it
     cannot know whether the request took effect.
     """
-    with options.connect() as connected:
-        connected.users.kick_client(id)
+    with options.connect() as connection:
+        connection.users.kick_client(id)
         output.one({"kicked": id}, options.json)
 
 

@@ -1,7 +1,7 @@
 """The `penstock cluster` and `penstock node` commands, which manage the nodes of a replicated broker.
 
-Only the primary knows how far behind each replica is, so `look` first asks any node that answers and then asks the
-primary.
+Only the primary knows how far behind each replica is, so `fetch_cluster_info` first asks any node that answers and then
+asks the primary.
 """
 
 from __future__ import annotations
@@ -92,13 +92,13 @@ def status(options: Options, wait: bool) -> int:
 def _wait_for_nodes(options: Options) -> ClusterInfo:
     """Return the primary's view once all nodes have caught up. Raise Timeout after --timeout."""
     started_s = time.monotonic()
-    look_options = replace(options, timeout=min(options.patience, PATIENCE_S))
+    poll_options = replace(options, timeout=min(options.patience, PATIENCE_S))
     reported = ""
     while True:
         try:
-            earlier = look(look_options)
+            earlier = look(poll_options)
             time.sleep(CATCH_UP_S)
-            info = look(look_options)
+            info = look(poll_options)
         except (Closed, NoQuorum, Timeout) as error:  # The only node that this command knows may be restarting.
             obstacle = error.message
             time.sleep(POLL_S)
@@ -179,16 +179,16 @@ def add(options: Options, node: int, client: str, listen: str, publish: str, pub
     with options.connect() as connection:
         connection.cluster_add(node, client=client, listen=listen, publish=publish, public_key=public_key)
         output.one({"node": node, "added": True}, options.json)
-        if absence := _absence(connection, node):
-            output.note(absence)
+        if hint := _absence(connection, node):
+            output.note(hint)
 
 
 def _absence(client: Client, node: int) -> str:
     """Wait for a new node to connect to the primary. Return "" if it does, or else a hint for the user."""
-    ends_s = time.monotonic() + MEET_S
+    deadline_s = time.monotonic() + MEET_S
     try:
         while not (member := _member(info := client.cluster(), node)).connected:
-            if time.monotonic() > ends_s:
+            if time.monotonic() > deadline_s:
                 reason = f": {member.refusal}" if member.refusal else ""
                 return (
                     f"node {node} is not connected to the primary, node {info.primary}, yet{reason}. Check that it is "
@@ -221,19 +221,22 @@ def remove(options: Options, node: int | str, yes: bool) -> None:
         if isinstance(node, str) and not _members_on(info, node):
             _remove_pool_host(options, client, node, yes)
             return
+
         removed = _member(info, node)
         node = removed.node
         name = name_node(removed)
         voters = [member.node for member in info.members if member.voter and member.node != node]
         confirm(f"Remove node {name} for good? That leaves {len(voters)} nodes with a vote.", yes)
+
         client.cluster_remove(node)
         try:
             revoke_tokens_of(client, removed)
         except PenstockError as error:
             output.warn(f"the node's tokens may still be valid, so see `penstock token list`: {error}", options.json)
-    left = replace(info, members=tuple(member for member in info.members if member.node != node))
-    output.one({"node": node, "removed": True, "spare": left.majority.spare}, options.json)
-    warn_of_risk(left)
+
+    remaining_cluster = replace(info, members=tuple(member for member in info.members if member.node != node))
+    output.one({"node": node, "removed": True, "spare": remaining_cluster.majority.spare}, options.json)
+    warn_of_risk(remaining_cluster)
 
 
 def _remove_pool_host(options: Options, client: Client, host: str, yes: bool) -> None:
@@ -281,18 +284,21 @@ def snapshot(options: Options, number: int | str | None) -> int:
     code is 5 if a node does not answer.
     """
     info = look(options)
-    members = [_member(info, number)] if number is not None else sorted(info.members, key=lambda it: it.node)
-    code = OK
-    made: list[Any] = []
+    members = (
+        [_member(info, number)] if number is not None else sorted(info.members, key=lambda candidate: candidate.node)
+    )
+    exit_code = OK
+    rows: list[Any] = []
+
     for member in members:
         try:
             with _at(options, member, SNAPSHOT_S).connect(read_only=True) as client:
-                made.append(output.jsonable(client.snapshot_node()))
+                rows.append(output.jsonable(client.snapshot_node()))
         except (Closed, NoQuorum, Timeout) as error:
             output.note(f"node {member.node} wrote no checkpoint: {error}")
-            code = NO_PRIMARY
-    output.rows(made, SNAPSHOT_COLUMNS, options.json)
-    return code
+            exit_code = NO_PRIMARY
+    output.rows(rows, SNAPSHOT_COLUMNS, options.json)
+    return exit_code
 
 
 @cluster.command(name="force-new")
@@ -314,11 +320,13 @@ def force_new(options: Options, config: str | None, data: str | None, yes: bool)
     from ...broker.offline.force_new_cluster import force_new as force
     from ..local.joining import replace_lost_key
 
-    source, found = of_existing_data(config, data)
-    confirm(f"Continue with only {found.node.data}? Changes that only other nodes have are lost.", yes)
-    done = force(replace_lost_key(source, found))
-    output.one({"node": done.node, "term": done.term, "entry": done.entry, "voters_before": done.members}, options.json)
-    if (Path(found.node.data) / ADDRESS_FILE).exists():
+    source, settings = of_existing_data(config, data)
+    confirm(f"Continue with only {settings.node.data}? Changes that only other nodes have are lost.", yes)
+    result = force(replace_lost_key(source, settings))
+    output.one(
+        {"node": result.node, "term": result.term, "entry": result.entry, "voters_before": result.members}, options.json
+    )
+    if (Path(settings.node.data) / ADDRESS_FILE).exists():
         output.note(
             "Users, roles and keys are those of this directory: keys that were revoked later are valid again. Look at "
             "`penstock user list` and `penstock token list USER`, and revoke them again"
@@ -364,6 +372,7 @@ def crash(options: Options, number: int | str | None, yes: bool) -> None:
     member = _member(info, info.primary if number is None else number)
     role = _role(info, member)
     confirm(f"Crash node {member.node}, the {role} at {member.endpoint}?", yes)
+
     with _at(options, member, options.patience).connect(read_only=True) as client:
         if not _is_same(client.cluster(), info):
             raise Closed(
@@ -372,8 +381,8 @@ def crash(options: Options, number: int | str | None, yes: bool) -> None:
             )
         pid = client.status()["pid"]
         client.crash_node()
-    done = {"node": member.node, "role": role, "endpoint": member.endpoint, "crashed": True, "pid": pid}
-    output.one(done, options.json)
+    row = {"node": member.node, "role": role, "endpoint": member.endpoint, "crashed": True, "pid": pid}
+    output.one(row, options.json)
 
 
 def look(options: Options) -> ClusterInfo:
@@ -382,22 +391,24 @@ def look(options: Options) -> ClusterInfo:
         info = client.cluster()
     # A node that was removed or cut off knows no primary, although the others may have one.
     if info.primary is None:
-        for member in [it for it in info.members if it.node != info.node]:
-            theirs = _ask(options, member)
+        for member in [other_member for other_member in info.members if other_member.node != info.node]:
+            peer_view = _ask(options, member)
             if (
-                theirs
-                and theirs.primary
-                and (member.node, member.listen) in [(it.node, it.listen) for it in theirs.members]
+                peer_view
+                and peer_view.primary
+                and (member.node, member.listen)
+                in [(other_member.node, other_member.listen) for other_member in peer_view.members]
             ):
-                if all(it.node != info.node for it in theirs.members):
+                if all(other_member.node != info.node for other_member in peer_view.members):
                     output.note(f"Node {info.node} still runs, although it was removed: stop it.")
-                info = theirs
+                info = peer_view
                 break
+
     if info.primary is None or info.role == "primary":
         return info
     # If the primary does not answer, it is down, and the other nodes have not noticed yet.
-    theirs = _ask(options, _member(info, info.primary))
-    return theirs if theirs and theirs.term >= info.term and _is_same(theirs, info) else info
+    peer_view = _ask(options, _member(info, info.primary))
+    return peer_view if peer_view and peer_view.term >= info.term and _is_same(peer_view, info) else info
 
 
 def _ask(options: Options, member: MemberInfo) -> ClusterInfo | None:
@@ -408,34 +419,36 @@ def _ask(options: Options, member: MemberInfo) -> ClusterInfo | None:
         return None
 
 
-def _is_same(one: ClusterInfo, other: ClusterInfo) -> bool:
+def _is_same(first: ClusterInfo, second: ClusterInfo) -> bool:
     """Return whether two `ClusterInfo` objects list the same nodes.
 
     Through a tunnel, a node's address may lead to an unrelated broker.
     """
-    return {member.node for member in one.members} == {member.node for member in other.members}
+    return {member.node for member in first.members} == {member.node for member in second.members}
 
 
 def _member(info: ClusterInfo, node: int | str | None) -> MemberInfo:
-    found = _members_on(info, node) if isinstance(node, str) else [it for it in info.members if it.node == node]
-    if not found:
-        known = ", ".join(map(name_node, info.members))
-        raise NotFound(f"node {node} does not belong to the cluster", f"its nodes are {known}")
-    if len(found) > 1:
-        raise InvalidArgument(f"{node} fits the nodes {', '.join(map(name_node, found))}", "give the node's number")
-    return found[0]
+    matches = (
+        _members_on(info, node) if isinstance(node, str) else [member for member in info.members if member.node == node]
+    )
+    if not matches:
+        node_names = ", ".join(map(name_node, info.members))
+        raise NotFound(f"node {node} does not belong to the cluster", f"its nodes are {node_names}")
+    if len(matches) > 1:
+        raise InvalidArgument(f"{node} fits the nodes {', '.join(map(name_node, matches))}", "give the node's number")
+    return matches[0]
 
 
 def _members_on(info: ClusterInfo, host: str) -> list[MemberInfo]:
-    exact = [it for it in info.members if host_of(it) == host]
-    return exact or [it for it in info.members if is_same_host(host, host_of(it))]
+    exact_matches = [member for member in info.members if host_of(member) == host]
+    return exact_matches or [member for member in info.members if is_same_host(host, host_of(member))]
 
 
-def _at(options: Options, member: MemberInfo, patience_s: float = LOOK_S) -> Options:
+def _at(options: Options, member: MemberInfo, timeout_s: float = LOOK_S) -> Options:
     if member.endpoint is None:
         # A single node may have no configured address. Use the address that just answered.
         return options
-    return replace(options, endpoint=(member.endpoint,), timeout=min(patience_s, options.patience))
+    return replace(options, endpoint=(member.endpoint,), timeout=min(timeout_s, options.patience))
 
 
 def _role(info: ClusterInfo, member: MemberInfo) -> str:
@@ -452,13 +465,17 @@ def _node_row(options: Options, info: ClusterInfo, member: MemberInfo) -> dict[s
     row = {"node": member.node, "role": "down", "term": None, "applied": None, "lag": member.lag}
     row |= {"lag_bytes": member.lag_bytes, "heard_ms": member.heard_ms, "pid": None, "endpoint": member.endpoint}
     row["version"] = None
+
     try:
         with _at(options, member).connect(read_only=True) as client:
             status = client.status()
     except PenstockError:
         from ..local.port_checks import first_unreachable  # Imported late to keep startup fast.
 
-        return row | {"role": "waiting"} if may_wait(info, member) and not first_unreachable([member.endpoint]) else row
+        if may_wait(info, member) and not first_unreachable([member.endpoint]):
+            return row | {"role": "waiting"}
+        return row
+
     role = status["role"] if member.voter else "learner"
     if status["failed_entry"] is not None:  # The node has a log entry that it cannot apply.
         role = "failed"

@@ -45,6 +45,7 @@ def check(options: Options, config: str | None, data: str | None, set_aside: boo
     if set_aside:
         confirm(f"Remove the damaged data from {settings.node.data}? It is lost.", yes)
         return _set_aside(options, settings)
+
     report = check_folder(Path(settings.node.data), bool(settings.cluster.peers))
     output.rows([item._asdict() for item in report.damaged], CHECK_COLUMNS, options.json)
     output.note(
@@ -63,18 +64,18 @@ def check(options: Options, config: str | None, data: str | None, set_aside: boo
 def _set_aside(options: Options, settings: Config) -> int:
     from ...broker.offline.salvage import salvage
 
-    aside = salvage(settings)
-    if aside is None:
+    salvaged = salvage(settings)
+    if salvaged is None:
         output.note("no damage: nothing was changed")
         return OK
-    output.rows([item._asdict() for item in aside.given_up], CHECK_COLUMNS, options.json)
-    messages = sum(item.count or 0 for item in aside.given_up if item.holds == "messages")
-    results = sum(item.count or 0 for item in aside.given_up if item.holds == "results")
-    output.note(f"lost: {messages} messages and {results} results; the damaged bytes are in {aside.file}")
-    if aside.cut is not None:
+    output.rows([item._asdict() for item in salvaged.given_up], CHECK_COLUMNS, options.json)
+    messages = sum(item.count or 0 for item in salvaged.given_up if item.holds == "messages")
+    results = sum(item.count or 0 for item in salvaged.given_up if item.holds == "results")
+    output.note(f"lost: {messages} messages and {results} results; the damaged bytes are in {salvaged.file}")
+    if salvaged.cut is not None:
         output.note(
-            f"the log was cut at entry {aside.cut}: {aside.behind} undamaged entries after it are lost, too, and are "
-            "in the same file; messages that these entries acked will be delivered again"
+            f"the log was cut at entry {salvaged.cut}: {salvaged.behind} undamaged entries after it are lost, too, "
+            "and are in the same file; messages that these entries acked will be delivered again"
         )
     return OK
 
@@ -109,21 +110,23 @@ def backup(options: Options, folder: Path, with_key: bool, config: str | None, d
     directory = Path(settings.node.data)
     key = key_path(settings, source).absolute()
     has_users = (directory / ADDRESS_FILE).exists()
-    is_found = os.access(key, os.R_OK) and (not has_users or is_key_of(directory / ADDRESS_FILE, read_keys(key)))
-    if with_key and has_users and not is_found:
+    is_key_found = os.access(key, os.R_OK) and (not has_users or is_key_of(directory / ADDRESS_FILE, read_keys(key)))
+    if with_key and has_users and not is_key_found:
         raise InvalidArgument(
             f"the node's key cannot be read from {key}", "name the broker's daemon.toml with --config"
         )
-    made = back_up(directory, folder, with_files=True, key=key if with_key and is_found else None)
+
+    report = back_up(directory, folder, with_files=True, key=key if with_key and is_key_found else None)
     if has_users and not with_key:
-        file = key if is_found else "the file in the setting security.key_file"
+        file = key if is_key_found else "the file in the setting security.key_file"
         text = f"after a restore, logins and tokens need the node's key: save {file} too, or give --with-key"
         output.warn(text, options.json)
-    row = {"folder": str(folder), "bytes": made.bytes, "entries": made.entries, "rows": made.rows}
-    output.one({**row, "damaged": len(made.damaged)}, options.json)
-    for item in made.damaged:
+
+    row = {"folder": str(folder), "bytes": report.bytes, "entries": report.entries, "rows": report.rows}
+    output.one({**row, "damaged": len(report.damaged)}, options.json)
+    for item in report.damaged:
         output.note(f"damaged: {item.why}")
-    return FAILED if made.damaged else OK
+    return FAILED if report.damaged else OK
 
 
 @click.command(cls=Command)
@@ -144,8 +147,11 @@ def compact(options: Options, config: str | None, data: str | None) -> None:
     from ...broker.offline.compact import compact as compact_file  # Imported late, so that --help does not load lmdb.
 
     _, settings = of_existing_data(config, data)
-    before, after = compact_file(Path(settings.node.data))
-    output.one({"data": settings.node.data, "file_bytes": after, "freed_bytes": max(0, before - after)}, options.json)
+    bytes_before, bytes_after = compact_file(Path(settings.node.data))
+    output.one(
+        {"data": settings.node.data, "file_bytes": bytes_after, "freed_bytes": max(0, bytes_before - bytes_after)},
+        options.json,
+    )
 
 
 @click.command(cls=Command, context_settings={"allow_interspersed_args": False})
@@ -181,14 +187,15 @@ def look(options: Options, folder: Path, command: tuple[str, ...]) -> int:
     if not (is_study := (folder / OWN / DATA).is_dir()):
         hint = "give a backup, a data directory, or the directory that a script has passed to its executor"
         data_folder.check_data(folder, hint)
+
     with followed_study(folder.absolute() / OWN) if is_study else shown(folder) as broker:
-        if words := [word for at, word in enumerate(command) if at or word != "--"]:
-            words = [*PENSTOCK, *(words[1:] if words[0] == "penstock" else words)]
-            if broker.moment is not None and words[len(PENSTOCK) :][:1] in (["web"], ["top"]):
+        if argv := [argument for index, argument in enumerate(command) if index or argument != "--"]:
+            argv = [*PENSTOCK, *(argv[1:] if argv[0] == "penstock" else argv)]
+            if broker.moment is not None and argv[len(PENSTOCK) :][:1] in (["web"], ["top"]):
                 output.note(f"this shows {folder} as of {broker.moment:%Y-%m-%d %H:%M:%S}, and no later changes")
         else:
-            when = "" if broker.moment is None else f" as of {broker.moment:%Y-%m-%d %H:%M:%S}"
-            output.note(f"`penstock` shows {folder}{when} now, until `exit`")
-            words = [os.environ.get("SHELL") or "/bin/sh"]
-        code = run_in(broker, words, folder)
-    return code if code >= 0 else SIGNALLED - code
+            as_of = "" if broker.moment is None else f" as of {broker.moment:%Y-%m-%d %H:%M:%S}"
+            output.note(f"`penstock` shows {folder}{as_of} now, until `exit`")
+            argv = [os.environ.get("SHELL") or "/bin/sh"]
+        exit_code = run_in(broker, argv, folder)
+    return exit_code if exit_code >= 0 else SIGNALLED - exit_code

@@ -53,34 +53,35 @@ def events(options: Options, patterns: tuple[str, ...], after: str, about: str |
       penstock events 'job.*' --json
       penstock events --about render/42
     """
-    came = 0
+    received_count = 0
     deadline = math.inf if options.timeout is None else time.monotonic() + options.timeout
     with options.connect() as client:
         watch = client.watch(patterns or "*", after=after, about=about)
         signals = stop_by_signal(watch.stop)
-        while not number or came < number:
+        while not number or received_count < number:
             event = receive(watch, deadline)
             if event is None:
                 break
             _print(event, options.json)
-            came += 1
+            received_count += 1
+
     if signals:
         return SIGNALLED + signals[0]
-    return OK if came and came >= number else NOT_ALL_CAME
+    return OK if received_count and received_count >= number else NOT_ALL_CAME
 
 
 def receive(stream: Reader[E], deadline: float) -> E | None:
     """Return the next event or table change. If no broker answers, print one note and keep waiting until `deadline`."""
-    is_away = False
+    has_warned = False
     while True:
         try:
             return stream.receive(None if deadline == math.inf else max(0.0, deadline - time.monotonic()))
         except (NoQuorum, Timeout) as error:
             if time.monotonic() >= deadline:
                 raise
-            if not is_away:
+            if not has_warned:
                 output.note(f"{error.message}; waiting until one is back")
-            is_away = True
+            has_warned = True
 
 
 def _print(event: Event, as_json: bool) -> None:

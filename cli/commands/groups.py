@@ -23,7 +23,7 @@ group_argument = click.argument("group")
 def where(default: str | None) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
     """Return a decorator that adds --start and --at, which set the position that a group reads from."""
 
-    def decorated(function: Callable[..., Any]) -> Callable[..., Any]:
+    def decorate(function: Callable[..., Any]) -> Callable[..., Any]:
         function = click.option(
             "--at",
             help="The offset for `--start offset`, or the time for `--start time`: 2026-11-22T10:00, a Unix timestamp, "
@@ -38,7 +38,7 @@ def where(default: str | None) -> Callable[[Callable[..., Any]], Callable[..., A
             help="Where the group starts reading.",
         )(function)
 
-    return decorated
+    return decorate
 
 
 @click.group(cls=CommandGroup)
@@ -61,9 +61,9 @@ def create(options: Options, topic: str, group: str, start: str, at: str | None)
     Example:
       penstock group create prices archive --start latest
     """
-    begin = start_at(start, at)
+    position = start_at(start, at)
     with options.connect() as client:
-        row = info_row(client.create_group(topic, group, begin))
+        row = info_row(client.create_group(topic, group, position))
         told(f"created the group {group} of {topic}", row, options.json)
 
 
@@ -104,9 +104,9 @@ def seek(options: Options, topic: str, group: str, start: str, at: str | None) -
     Example:
       penstock group seek prices archive --start time --at 2026-11-22T10:00
     """
-    begin = start_at(start, at)
+    position = start_at(start, at)
     with options.connect() as client:
-        output.one(info_row(client.seek_group(topic, group, begin)), options.json)
+        output.one(info_row(client.seek_group(topic, group, position)), options.json)
 
 
 @group.command()

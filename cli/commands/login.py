@@ -58,7 +58,7 @@ def login(options: Options, target: str | None, context: str | None, from_stdin:
     from ...protocol.users.addresses import TOKEN_PREFIX, Token
 
     text = _pasted() if target == "-" else target
-    published = ""
+    published_url = ""
     if text is not None and text.startswith(TOKEN_PREFIX):
         if options.user is not None:
             raise InvalidArgument(
@@ -71,43 +71,45 @@ def login(options: Options, target: str | None, context: str | None, from_stdin:
     else:
         if text is not None:
             address = address_of(text)
-            published = text.strip() if is_published(text) else ""
-            former = _follow(address, published) if options.user is None else None
-            if former is not None and _is_valid(options, contexts.load().token(former)):
-                output.one(_row(contexts.load(), former), options.json)
+            published_url = text.strip() if is_published(text) else ""
+            previous_context = _follow(address, published_url) if options.user is None else None
+            if previous_context is not None and _is_valid(options, contexts.load().token(previous_context)):
+                output.one(_row(contexts.load(), previous_context), options.json)
                 return
         else:
-            former = _former(contexts.load(), options.user)
-            address = present(contexts.load(), former)
-        user = options.user or (None if former is None else contexts.load().token(former).user)
+            previous_context = _former(contexts.load(), options.user)
+            address = present(contexts.load(), previous_context)
+
+        user = options.user or (None if previous_context is None else contexts.load().token(previous_context).user)
         if not user:
             raise InvalidArgument("the user is missing", "add --user NAME")
         password = ask_password(f"Password of {user}", from_stdin)
         with options.reaching([*address.nodes]):
             token = log_in(address, user, password, round(options.patience * 1000))
-    known = contexts.load()
-    name = context or _free_name(known, token)
-    contexts.save(name, token, published=published or known.published.get(name, ""))
+
+    stored = contexts.load()
+    name = context or _free_name(stored, token)
+    contexts.save(name, token, published=published_url or stored.published.get(name, ""))
     output.one(_row(contexts.load(), name), options.json)
 
 
-def _follow(address: Address, published: str) -> str | None:
+def _follow(address: Address, published_url: str) -> str | None:
     """Update this machine's logins and tokens for a broker that has moved to `address`.
 
     Return the name of the context that is now current, or None if no stored context belongs to that broker.
     """
     from ...client.login import contexts
 
-    with contexts.changing() as known:
-        names = [name for name, token in known.tokens.items() if token.address.realm == address.realm]
+    with contexts.changing() as stored:
+        names = [name for name, token in stored.tokens.items() if token.address.realm == address.realm]
         for name in names:
-            if known.tokens[name].address.members_index <= address.members_index:
-                known.tokens[name] = known.tokens[name]._replace(address=address)
-            if published:
-                known.published[name] = published
-        if names and known.current not in names:
-            known.current = names[0]
-        return known.current if names else None
+            if stored.tokens[name].address.members_index <= address.members_index:
+                stored.tokens[name] = stored.tokens[name]._replace(address=address)
+            if published_url:
+                stored.published[name] = published_url
+        if names and stored.current not in names:
+            stored.current = names[0]
+        return stored.current if names else None
 
 
 def _is_valid(options: Options, token: Token) -> bool:
@@ -133,28 +135,33 @@ def _pasted() -> str:
     return text
 
 
-def _former(known: Contexts, user: str | None) -> str:
+def _former(stored: Contexts, user: str | None) -> str:
     """Return the name of the stored login that `penstock login` renews when it gets no address.
 
     Raise InvalidArgument if there is none.
     """
-    for name in (known.current, *known.tokens):
-        if name in known.tokens and known.tokens[name].is_login and user in (None, known.tokens[name].user):
+    for name in (stored.current, *stored.tokens):
+        if name in stored.tokens and stored.tokens[name].is_login and user in (None, stored.tokens[name].user):
             return name
     raise InvalidArgument(
         "the address is missing", "`penstock address` prints it on the machine of the broker; it begins with penstock1:"
     )
 
 
-def _free_name(known: Contexts, token: Token) -> str:
+def _free_name(stored: Contexts, token: Token) -> str:
     """Return a context name for `token`: the name of the login that it replaces, or else an unused name."""
-    for name, other in known.tokens.items():
-        same = (other.address.realm, other.user, other.is_login) == (token.address.realm, token.user, token.is_login)
-        if same and (token.is_login or other.secret == token.secret):
+    for name, stored_token in stored.tokens.items():
+        is_same_identity = (stored_token.address.realm, stored_token.user, stored_token.is_login) == (
+            token.address.realm,
+            token.user,
+            token.is_login,
+        )
+        if is_same_identity and (token.is_login or stored_token.secret == token.secret):
             return name
+
     base = token.user or "node"
     return next(
-        name for number in count(1) if (name := base if number == 1 else f"{base}-{number}") not in known.tokens
+        name for number in count(1) if (name := base if number == 1 else f"{base}-{number}") not in stored.tokens
     )
 
 
@@ -172,11 +179,12 @@ def logout(options: Options, context: str | None) -> None:
     from ...client import connect  # Imported late to keep startup fast.
     from ...client.login import contexts
 
-    known = contexts.load()
-    name = context or known.current
+    stored = contexts.load()
+    name = context or stored.current
     if not name:
         raise NotFound("you are not logged in", "`penstock context list` shows all logins")
-    token = known.token(name)
+
+    token = stored.token(name)
     if token.is_login:
         with suppress(Unauthenticated):  # If the broker rejects the login's key, there is nothing left to revoke.
             connect([*token.address.nodes], token=str(token), retry_for=options.patience).logout()
@@ -189,9 +197,9 @@ def logout(options: Options, context: str | None) -> None:
 def whoami(options: Options) -> None:
     """Show your user name and permissions."""
     with options.connect() as client:
-        me = client.whoami()
-    output.one(output.jsonable(me) | {"expires": output.time_of(me.expires_ms)}, options.json)
-    if me.kind is None:
+        identity = client.whoami()
+    output.one(output.jsonable(identity) | {"expires": output.time_of(identity.expires_ms)}, options.json)
+    if identity.kind is None:
         output.note("this broker has no users: everybody who reaches it may do everything")
 
 
@@ -231,6 +239,7 @@ def address(options: Options, config: str | None, data: str | None) -> None:
         except PenstockError as error:
             text = str(credentials.token.address)
             output.note(f"This is the address as of the last connection: {error.message}")
+
     if options.json:
         output.print_json({"address": text})
     else:
@@ -255,8 +264,8 @@ def list_(options: Options) -> None:
     """
     from ...client.login import contexts
 
-    known = contexts.load()
-    output.rows([_row(known, name) for name in known.tokens], COLUMNS, options.json)
+    stored = contexts.load()
+    output.rows([_row(stored, name) for name in stored.tokens], COLUMNS, options.json)
 
 
 @context.command()
@@ -266,10 +275,11 @@ def use(options: Options, name: str) -> None:
     """Make a login the current one."""
     from ...client.login import contexts
 
-    with contexts.changing() as known:
-        known.token(name)
-        known.current = name
-    output.one(_row(known, name), options.json)
+    with contexts.changing() as stored:
+        # This raises an error if there is no such context.
+        stored.token(name)
+        stored.current = name
+    output.one(_row(stored, name), options.json)
 
 
 @context.command()
@@ -290,17 +300,18 @@ context.add_command(earlier(delete, "remove"))
 def _forget(name: str) -> None:
     from ...client.login import contexts
 
-    with contexts.changing() as known:
-        known.token(name)
-        del known.tokens[name]
-        known.published.pop(name, None)
-        if known.current == name:
-            known.current = ""
+    with contexts.changing() as stored:
+        # This raises an error if there is no such context.
+        stored.token(name)
+        del stored.tokens[name]
+        stored.published.pop(name, None)
+        if stored.current == name:
+            stored.current = ""
 
 
-def _row(known: Contexts, name: str) -> dict[str, Any]:
-    token = known.tokens[name]
+def _row(stored: Contexts, name: str) -> dict[str, Any]:
+    token = stored.tokens[name]
     return {
         "context": name, "user": token.user or None, "kind": "login" if token.is_login else "token",
-        "expires": output.time_of(token.expires_ms), "current": name == known.current, "nodes": [*token.address.nodes],
+        "expires": output.time_of(token.expires_ms), "current": name == stored.current, "nodes": [*token.address.nodes],
     }  # fmt: skip

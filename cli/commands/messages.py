@@ -60,37 +60,41 @@ def push(options: Options, /, name: str, body: str | None, file: Path | None, on
       penstock push mails 'hello' --delay 10m
       cat addresses.txt | penstock push mails - --once monday
     """
-    chosen = given(values)
+    message_options = given(values)
     if (body is None) == (file is None):
         raise InvalidArgument("one body is needed", "give BODY, or - for the lines of stdin, or --file FILE")
-    if "id" in chosen and body == "-":
+    if "id" in message_options and body == "-":
         raise InvalidArgument("--id cannot be used for the lines of stdin", "each message needs an id of its own")
-    if "id" in chosen and once is not None:
+    if "id" in message_options and once is not None:
         raise InvalidArgument("--id and --once cannot be used together", "use only one of them")
-    before = 0
+
+    repeated_count = 0
     with options.connect() as client, client.producer(name) as producer:
-        one = (body or "").encode(errors="surrogateescape") if file is None else read_bytes(file, client.max_message)
+        single_body = (
+            (body or "").encode(errors="surrogateescape") if file is None else read_bytes(file, client.max_message)
+        )
         if body == "-":
-            send_all = partial(producer.send_all, once=once, timeout=options.timeout, **chosen)
-            found = _send_stdin(send_all, once, client.max_message, options.json)
-            (sent, last) = found
-            before = found.repeated
+            send_all = partial(producer.send_all, once=once, timeout=options.timeout, **message_options)
+            receipt = _send_stdin(send_all, once, client.max_message, options.json)
+            (sent_count, last_offset) = receipt
+            repeated_count = receipt.repeated
         elif once is not None:
-            found = producer.send_all([one], once=once, timeout=options.timeout, **chosen)
-            (sent, last) = found
-            before = found.repeated
+            receipt = producer.send_all([single_body], once=once, timeout=options.timeout, **message_options)
+            (sent_count, last_offset) = receipt
+            repeated_count = receipt.repeated
         else:
-            sent = 1
-            last = producer.send(one, **chosen).wait(timeout=options.timeout)
+            sent_count = 1
+            last_offset = producer.send(single_body, **message_options).wait(timeout=options.timeout)
+
         if options.json:
-            more = {} if last is None else {"last": last}
-            more |= {} if once is None else {"pushed_before": before}
-            output.print_json({"name": name, "pushed": sent, **more})
-            warn_of_skipped(once, before, sent, "message", as_json=True)
+            extra_fields = {} if last_offset is None else {"last": last_offset}
+            extra_fields |= {} if once is None else {"pushed_before": repeated_count}
+            output.print_json({"name": name, "pushed": sent_count, **extra_fields})
+            warn_of_skipped(once, repeated_count, sent_count, "message", as_json=True)
         else:
-            now = sent - before
-            summary = "1 message published" if now == 1 else f"{now} messages published"
-            output.note(f"{summary}; {before} had been published before" if before else summary)
+            new_count = sent_count - repeated_count
+            summary = "1 message published" if new_count == 1 else f"{new_count} messages published"
+            output.note(f"{summary}; {repeated_count} had been published before" if repeated_count else summary)
 
 
 def _send_stdin(send_all: Callable[..., Sent], once: str | None, size_max: int, as_json: bool) -> Sent:
@@ -100,13 +104,13 @@ def _send_stdin(send_all: Callable[..., Sent], once: str | None, size_max: int, 
     source = ArrivingInput(sys.stdin.buffer)
     source.signals, stdin = stop_by_signal(source.stop), io.BufferedReader(source, READ_BYTES)
     try:
-        convert = "iconv -f UTF-16 -t UTF-8 | " if is_wide(stdin) else ""
-        read = byte_lines(stdin, size_max=size_max)
-        with output.counted(read, "lines") as lines, stored_lines(once, before_tail=convert):
+        iconv_prefix = "iconv -f UTF-16 -t UTF-8 | " if is_wide(stdin) else ""
+        raw_lines = byte_lines(stdin, size_max=size_max)
+        with output.counted(raw_lines, "lines") as lines, stored_lines(once, before_tail=iconv_prefix):
             return send_arriving(source, lines, send_all) if once is None else send_all(lines)
     except Interrupted as error:
-        stored = f"lines 1 to {error.stored} are stored; {error.hint}" if once else error.hint
-        output.warn(f"{error.message}, and {stored if error.stored else 'no line is stored'}", as_json)
+        stored_text = f"lines 1 to {error.stored} are stored; {error.hint}" if once else error.hint
+        output.warn(f"{error.message}, and {stored_text if error.stored else 'no line is stored'}", as_json)
         raise click.exceptions.Exit(SIGNALLED + next(iter(source.signals), signal.SIGINT)) from None
 
 
@@ -150,7 +154,7 @@ def pull(
       penstock pull mails --ack
       penstock pull prices --group archive -n 0 --ack --json
     """
-    taken = 0
+    received_count = 0
     with (
         options.connect() as client,
         client.consumer(name, group=group, start=start, lease=lease, prefetch=0) as consumer,
@@ -161,18 +165,19 @@ def pull(
         for messages in _batches(consumer, number, wait):
             for message in messages:
                 _print(message, options.json)
-            taken += len(messages)
+            received_count += len(messages)
             sys.stdout.flush()  # Flush before the ack, so that messages are not lost if the pipe is closed.
             if ack:
                 consumer.ack_many(messages).wait(timeout=options.patience)
+
     if signals:
         return SIGNALLED + signals[0]
-    if taken < number or not number:
+    if received_count < number or not number:
         # Receiving no message can also mean that the broker has died. Connecting again raises the right error if so.
         options.connect().close()
-    if not taken:
+    if not received_count:
         output.note(f"no message came within {wait:g} s")
-    return 0 if taken else NO_MESSAGE
+    return 0 if received_count else NO_MESSAGE
 
 
 def message_row(message: Message) -> dict[str, Any]:
@@ -192,12 +197,12 @@ def message_row(message: Message) -> dict[str, Any]:
 
 
 def _batches(consumer: Consumer, number: int, wait: float) -> Iterator[list[Message]]:
-    taken = 0
-    while not number or taken < number:
-        messages = consumer.receive_many(min(number - taken, TAKE) if number else TAKE, timeout=wait)
+    received_count = 0
+    while not number or received_count < number:
+        messages = consumer.receive_many(min(number - received_count, TAKE) if number else TAKE, timeout=wait)
         if not messages:
             return
-        taken += len(messages)
+        received_count += len(messages)
         yield messages
 
 

@@ -85,7 +85,7 @@ def show(options: Options, name: str) -> None:
         info = client.describe(name)
         output.one(_row(info, options), options.json)
         if not options.json and info.kind == QUEUE and info.tenants:
-            rows = (info_row(each) | {"name": each.name or None} for each in info.tenants)
+            rows = (info_row(tenant) | {"name": tenant.name or None} for tenant in info.tenants)
             output.section(info.options["fair_by"] + "s", rows, ("name", "waiting", "leased"))
 
 
@@ -216,10 +216,16 @@ def _row(info: QueueInfo | TopicInfo, options: Options) -> dict[str, Any]:
     row = info_row(info)
     if not options.json:
         row.pop("tenants", None)
-        row = {name: it for name, it in row.items() if it is not None or name not in ("tenant_count", "blocking_key")}
+        row = {
+            name: value
+            for name, value in row.items()
+            if value is not None or name not in ("tenant_count", "blocking_key")
+        }
     if info.kind == QUEUE and not options.json:
         del row["groups"]
-        row |= {name: it.summary() for name in ("wait_seconds", "run_seconds") if (it := getattr(info, name))}
+        row |= {
+            name: histogram.summary() for name in ("wait_seconds", "run_seconds") if (histogram := getattr(info, name))
+        }
     return row
 
 
@@ -235,7 +241,7 @@ def described(client: Client, name: str, kind: str, verb: str = "delete") -> Que
 def configured(client: Client, name: str, values: dict[str, Any], options: Options) -> Any:
     """Change a queue, topic or table as the flags in `values` say, print any warnings, and return its description."""
     changes = given(values)
-    unset = [each.lstrip("-").replace("-", "_") for each in changes.pop("unset", ())]
+    unset = [option_name.lstrip("-").replace("-", "_") for option_name in changes.pop("unset", ())]
     warn = partial(output.warn, as_json=options.json)
     return client._run(operations.configure(name, pack_options(changes), unset, warn))
 

@@ -22,10 +22,10 @@ def completion(ctx: click.Context, shell: str) -> None:
     zsh, in ~/.zshrc:    eval "$(penstock completion zsh)"
     fish, once:          penstock completion fish > ~/.config/fish/completions/penstock.fish
     """
-    kind = get_completion_class(shell)
-    if kind is None:
+    completion_class = get_completion_class(shell)
+    if completion_class is None:
         raise click.UsageError(f"the installed version of click does not support {shell}")
-    script = kind(ctx.find_root().command, {}, "penstock", "_PENSTOCK_COMPLETE").source()
+    script = completion_class(ctx.find_root().command, {}, "penstock", "_PENSTOCK_COMPLETE").source()
     if isinstance(ctx.obj, Options) and ctx.obj.json:
         output.print_json({"shell": shell, "script": script})
     else:

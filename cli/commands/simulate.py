@@ -66,23 +66,24 @@ def simulate(
     if HASHES not in os.environ and sys.gettrace() is None:
         os.environ[HASHES] = "0"
         os.execv(sys.executable, [sys.executable, "-P", "-m", "penstock.cli", *sys.argv[1:]])
+
     from ...testing import SimulationFailed  # Imported late to keep startup fast.
     from ...testing import simulate as play
 
-    began_s = time.monotonic()
+    started_s = time.monotonic()
     try:
         if seed is not None:  # Show no progress bar, because it would get in the way of a debugger.
             play(file, seed=seed, faults=faults)
         else:
-            with output.progress() as shown:
-                played = partial(shown.advance, shown.add_task("runs", total=seeds))
+            with output.progress() as progress:
+                on_run_end = partial(progress.advance, progress.add_task("runs", total=seeds))
                 play(
                     file,
                     seeds,
                     first_seed=first_seed,
                     faults=faults,
                     jobs=jobs or system.cores(),
-                    played=played,
+                    played=on_run_end,
                 )
     except SimulationFailed as failure:
         if options.json:
@@ -91,6 +92,7 @@ def simulate(
             output.print_text(f"{failure}\n")
         output.note(f"to repeat it: penstock simulate {file} --seed {failure.seed}")
         return FAILED
+
     runs = 1 if seed is not None else seeds
-    output.note(f"no failure in {runs} runs, {runs / (time.monotonic() - began_s):.0f} runs/s")
+    output.note(f"no failure in {runs} runs, {runs / (time.monotonic() - started_s):.0f} runs/s")
     return OK

@@ -34,32 +34,37 @@ def status(options: Options, is_all: bool) -> None:
     from ..common.health import warn_of_risk
 
     with options.connect(read_only=True) as client:
-        found = client.status()
+        broker_status = client.status()
         cluster = client.cluster()
         if sys.stdout.isatty() and not options.json:
-            output.one(_overview(client, found), False)
+            output.one(_overview(client, broker_status), False)
             if not is_all:
                 output.note("`penstock queue list` shows the jobs, and `penstock status --all` shows all counters.")
                 warn_of_risk(cluster)
                 return
             output.print_line("")
+
     if not options.json:
         for name in ("commit_seconds", "wait_seconds", "run_seconds"):
-            if name in found:  # Nodes of earlier releases do not report these histograms.
-                found[name] = Histogram.from_body(found[name]).summary()
-    output.one(found, options.json)
+            if name in broker_status:  # Nodes of earlier releases do not report these histograms.
+                broker_status[name] = Histogram.from_body(broker_status[name]).summary()
+    output.one(broker_status, options.json)
     warn_of_risk(cluster)
 
 
-def _overview(client: Client, found: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the summary that `penstock status` shows on a terminal. `found` is the broker's status."""
+def _overview(client: Client, broker_status: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the summary that `penstock status` shows on a terminal. `broker_status` is the broker's status."""
     names = ("version", "node", "role", "primary", "uptime_ms", "data", "queues", "topics", "schedules")
-    overview = {name: found[name] for name in names if name in found}
-    overview["pools"] = _pools_text(client) if found["role"] == "primary" else "only the primary knows them"
-    overview |= {name: found["storage"][name] for name in ("used_bytes", "file_bytes") if name in found["storage"]}
-    overview["room_bytes"] = found["storage"].get("room_bytes")
+    overview = {name: broker_status[name] for name in names if name in broker_status}
+    overview["pools"] = _pools_text(client) if broker_status["role"] == "primary" else "only the primary knows them"
+    overview |= {
+        name: broker_status["storage"][name]
+        for name in ("used_bytes", "file_bytes")
+        if name in broker_status["storage"]
+    }
+    overview["room_bytes"] = broker_status["storage"].get("room_bytes")
     problems = ("failed_entry", "skipped_entries", "stopped_schedules")
-    return overview | {name: found[name] for name in problems if found.get(name)}
+    return overview | {name: broker_status[name] for name in problems if broker_status.get(name)}
 
 
 def _pools_text(client: Client) -> str:
@@ -69,6 +74,7 @@ def _pools_text(client: Client) -> str:
         return f"unknown: {error.message}"
     if not pools:
         return "none; start one with `penstock pool start --tasks MODULE`"
+
     busy = sum(pool.busy for pool in pools)
     ranks = sum(pool.ranks for pool in pools)
     queues = sorted({queue for pool in pools for queue in pool.queues})
@@ -111,19 +117,21 @@ def health(options: Options, ready: bool, is_all: bool) -> int:
     if ready or is_all:
         # Fail early on an invalid option, so that it is not reported as an unhealthy broker.
         resolve(options.endpoint or None, options.user, None, None, 0)
+
     if is_all:
-        found = attention(options, look(options)) + _undelivered(options, is_patient=True)
+        findings = attention(options, look(options)) + _undelivered(options, is_patient=True)
     elif ready:
-        found = problems(options)
+        findings = problems(options)
     else:
-        found = _check_answer(options)
+        findings = _check_answer(options)
+
     if options.json:
-        output.print_json(report(found))
+        output.print_json(report(findings))
     else:
-        output.print_line("\n".join(found) or "ok")
-        if not found and not is_all and sys.stdout.isatty():
+        output.print_line("\n".join(findings) or "ok")
+        if not findings and not is_all and sys.stdout.isatty():
             output.note("This is about one broker; --all also looks at queues, pools, schedules and the other nodes.")
-    return FAILED if found else OK
+    return FAILED if findings else OK
 
 
 def _check_answer(options: Options) -> list[str]:
@@ -140,20 +148,20 @@ def _check_answer(options: Options) -> list[str]:
         output.warn(f"the stored login is not used: {error}", options.json)
         return answers_without_login(endpoints, options.patience)
 
-    found = answers(options)
-    if not found:
+    findings = answers(options)
+    if not findings:
         with suppress(PenstockError):  # The broker answers, and a restart would not help, so these are only warnings.
             for line in _undelivered(options, is_patient=False):
                 output.warn(line, options.json)
-    return found
+    return findings
 
 
-def _undelivered(options: Options, is_patient: bool) -> list[str]:
+def _undelivered(options: Options, waits_for_primary: bool) -> list[str]:
     """Return the problems with notices. Only the primary's destinations count, so a replica's answer is not enough."""
     from ..notify.listing import pending, problems  # Imported late to keep startup fast.
 
     with options.connect(read_only=True) as client:
         if not pending(client) or (cluster := client.cluster()).primary in (None, cluster.node):
             return problems(client)
-    with (options if is_patient else replace(options, timeout=1.0)).connect() as client:
+    with (options if waits_for_primary else replace(options, timeout=1.0)).connect() as client:
         return problems(client)

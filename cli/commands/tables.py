@@ -180,8 +180,8 @@ def put(options: Options, table: str, key: str, value: str, version: int | None,
     """
     content = value if text else parse_value(value, "VALUE", "to store it as a string, add --text")
     with options.connect() as client:
-        made = client.table(table).put(key, content, version, ttl=ttl)
-        output.one({"key": key, "version": made}, options.json)
+        new_version = client.table(table).put(key, content, version, ttl=ttl)
+        output.one({"key": key, "version": new_version}, options.json)
 
 
 @table.command(context_settings=NUMBERS)
@@ -238,25 +238,26 @@ def watch(options: Options, table: str, prefix: str, number: int) -> int:
     The command keeps running across broker restarts and fail-overs. The exit code is 6 if --timeout expires before
     --number lines are printed.
     """
-    came = 0
+    received_count = 0
     deadline = math.inf if options.timeout is None else time.monotonic() + options.timeout
     with options.reading() as client:
         changes = client.table(table).watch(prefix)
         signals = stop_by_signal(changes.stop)
-        while not number or came < number:
+        while not number or received_count < number:
             change = receive(changes, deadline)
             if change is None:
                 break
-            came += 1
+            received_count += 1
             row = {name: getattr(change, name) for name in CHANGE_COLUMNS}
             if options.json:
                 output.print_json(row)
             else:
                 output.print_line("\t".join(output.cell(value) for value in row.values()))
             sys.stdout.flush()
+
     if signals:
         return SIGNALLED + signals[0]
-    return OK if came and came >= number else NOT_ALL_CAME
+    return OK if received_count and received_count >= number else NOT_ALL_CAME
 
 
 # -- files -------------------------------------------------------------------------------------------------------------

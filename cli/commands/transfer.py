@@ -62,15 +62,17 @@ def export(options: Options, folder: Path | None, out: Path | None, config: str 
 
     _, settings = of_existing_data(config, data)
     records = read_all(folder or Path(settings.node.data), settings.storage.map_size_bytes)
-    first = next(records)
-    output.warn(f"the export lacks {'; '.join(first['left_behind'])}", options.json)
-    lines = (output.json_text(as_json(record)) for record in chain([first], records))
+    header = next(records)
+    output.warn(f"the export lacks {'; '.join(header['left_behind'])}", options.json)
+
+    lines = (output.json_text(as_json(record)) for record in chain([header], records))
     if out is None:
         if _is_open_to_others(sys.stdout):
             output.note("Other users of this machine can read the exported file: run chmod 600 on it, or use --out")
         for line in lines:
             output.print_line(line)
         return
+
     try:
         with writing_durably(out) as file:
             file.writelines(line.encode() + b"\n" for line in lines)
@@ -122,8 +124,8 @@ def _repeatable() -> Iterator[None]:
     except (InvalidArgument, AlreadyExists, PermissionDenied):
         raise  # Repeating would not help, and these errors have their own hints.
     except PenstockError as error:
-        go_on = "repeat the import with the same file within a day: it continues where it stopped"
-        error.hint = "; ".join(filter(None, (error.hint, go_on)))
+        repeat_hint = "repeat the import with the same file within a day: it continues where it stopped"
+        error.hint = "; ".join(filter(None, (error.hint, repeat_hint)))
         raise
 
 
@@ -134,14 +136,16 @@ def _line_count(file: BinaryIO) -> int | None:
     """
     if not file.seekable():
         return None
+
     start = file.tell()
     is_export = file.read(len(BOM_UTF8 + FIRST_LINE)).removeprefix(BOM_UTF8).startswith(FIRST_LINE)
     file.seek(max(start, file.seek(0, SEEK_END) - LAST_LINE_MAX))
-    last = LAST_LINE.search(file.read())
+    last_line = LAST_LINE.search(file.read())
     file.seek(start)
-    if is_export and last is None:
+
+    if is_export and last_line is None:
         raise InvalidArgument("the input was cut off: its last line is missing", "copy the file or export again")
-    return None if last is None else int(last[1])
+    return None if last_line is None else int(last_line[1])
 
 
 def as_json(record: dict[str, Any]) -> dict[str, Any]:

@@ -106,11 +106,11 @@ def list_users(options: Options) -> None:
 def show(options: Options, name: str) -> None:
     """Show a user's roles, permissions and tokens."""
     with options.connect() as client:
-        found = client.users.get(name)
+        user_info = client.users.get(name)
         roles = client.users.roles()
-        grants = [grant for role in roles if role.name in found.roles for grant in role.grants]
+        grants = [grant for role in roles if role.name in user_info.roles for grant in role.grants]
         tokens = [token.name for token in client.users.tokens(name)]
-        output.one(_user_row(found) | {"grants": grants, "tokens": tokens}, options.json)
+        output.one(_user_row(user_info) | {"grants": grants, "tokens": tokens}, options.json)
 
 
 @user.command()
@@ -148,15 +148,15 @@ def password(options: Options, name: str | None, config: str | None, data: str |
       penstock user password
       penstock user password admin --config /etc/penstock/daemon.toml
     """
-    by_node = config is not None or data is not None
-    if name is None or (not by_node and needs_present(options, name)):
+    uses_node_key = config is not None or data is not None
+    if name is None or (not uses_node_key and needs_present(options, name)):
         name, tokens = change_own(options, from_stdin)
         output.note("Log in again with the new password: penstock login")
     else:
-        with ExitStack() as closing:
-            client = closing.enter_context(_as_node(options, config, data) if by_node else options.connect())
-            new = ask_password(f"New password for {name}", from_stdin, new=True)
-            tokens = client.users.set_password(name, new)
+        with ExitStack() as stack:
+            client = stack.enter_context(_as_node(options, config, data) if uses_node_key else options.connect())
+            new_password = ask_password(f"New password for {name}", from_stdin, new=True)
+            tokens = client.users.set_password(name, new_password)
     output.one({"changed": name, "tokens": tokens}, options.json)
     if tokens:
         output.note("These tokens remain valid; `penstock token delete` ends them")
@@ -198,14 +198,14 @@ def _as_node(options: Options, config: str | None, data: str | None) -> Any:
 
 def _wait_for_first_user(options: Options, settings: Config) -> None:
     """Give a new cluster time to elect a primary, which creates the first user. The node then writes its address."""
-    folder = Path(settings.node.data)
-    if (folder / ADDRESS_FILE).exists():
+    directory = Path(settings.node.data)
+    if (directory / ADDRESS_FILE).exists():
         return
     # Without --timeout, a node that does not run gets its error at once.
     may_start_soon = settings.has_users and options.timeout is not None
     if may_start_soon or _runs_with_logins(settings):
         deadline_s = time.monotonic() + options.patience
-        while not (folder / ADDRESS_FILE).exists() and time.monotonic() < deadline_s:
+        while not (directory / ADDRESS_FILE).exists() and time.monotonic() < deadline_s:
             time.sleep(POLL_S)
 
 
@@ -213,11 +213,11 @@ def _runs_with_logins(settings: Config) -> bool:
     """Return whether the node runs and requires logins. It may have other settings, if only --data was given."""
     from ...client.connection.credentials import mechanism_of  # Imported late to keep startup fast.
 
-    folder = Path(settings.node.data)
-    if not has_daemon(folder):
+    directory = Path(settings.node.data)
+    if not has_daemon(directory):
         return False
     try:
-        endpoints = (folder / ENDPOINT_FILE).read_text().split()
+        endpoints = (directory / ENDPOINT_FILE).read_text().split()
     except FileNotFoundError:  # The node does not listen yet.
         return settings.has_users
     return settings.has_users or "CURVE" in map(mechanism_of, endpoints)
@@ -225,15 +225,15 @@ def _runs_with_logins(settings: Config) -> bool:
 
 def _explain_missing_users(settings: Config) -> NotFound:
     """Return the error for a node that has not written its address."""
-    folder = Path(settings.node.data)
+    directory = Path(settings.node.data)
     is_in_cluster = settings.has_users and len(settings.cluster.peers) > 1
     if is_in_cluster or _runs_with_logins(settings):
         return NotFound(
-            f"the cluster has not formed yet, so the node of {folder} has no users",
+            f"the cluster has not formed yet, so the node of {directory} has no users",
             "start all nodes and try again, or wait for them with --timeout 1m; "
             "if they all run, their logs say why they cannot connect",
         )
-    return NotFound(f"the node of {folder} has no users", "start it first, with [security] auth = true")
+    return NotFound(f"the node of {directory} has no users", "start it first, with [security] auth = true")
 
 
 @user.command()
@@ -294,36 +294,40 @@ def delete_user(options: Options, name: str, heir: str | None, yes: bool) -> Non
     """
     with options.connect() as client:
         client.users.get(name)
-        own = Belongings.of(client, name)
+        belongings = Belongings.of(client, name)
         if heir is not None:
-            had = {each.name for each in client.users.tokens(heir)}
-            tokens = hand_over(client, own, name, heir)
-            if again := sorted(had & tokens.keys()):
+            heir_token_names = {heir_token.name for heir_token in client.users.tokens(heir)}
+            tokens = hand_over(client, belongings, name, heir)
+            if duplicate_names := sorted(heir_token_names & tokens.keys()):
                 output.note(
-                    f"{heir} had tokens named {', '.join(again)} already, perhaps of an earlier handover. They stay "
-                    f"valid beside the new ones: penstock token list {heir}"
+                    f"{heir} had tokens named {', '.join(duplicate_names)} already, perhaps of an earlier handover. "
+                    f"They stay valid beside the new ones: penstock token list {heir}"
                 )
             output.one(
-                {"from": name, "to": heir, "schedules": own.names().get("schedules", []), "tokens": tokens},
+                {"from": name, "to": heir, "schedules": belongings.names().get("schedules", []), "tokens": tokens},
                 options.json,
             )
-            own = own._replace(schedules=())
-        if not yes and (lines := [*own.lines()]):
+            belongings = belongings._replace(schedules=())
+
+        if not yes and (lines := [*belongings.lines()]):
             output.note("\n  ".join([f"With {name} end:", *lines]))
             if heir is None:
                 output.note(f"To keep them: penstock user delete {name} --hand-over-to USER")
-        left = _left_behind(client, name)
-        if left and not yes:
-            lines = [f"{kind.replace('_', ' ')}: {' '.join(ids)}" for kind, ids in left.items()]
+
+        leftovers = _left_behind(client, name)
+        if leftovers and not yes:
+            lines = [f"{kind.replace('_', ' ')}: {' '.join(ids)}" for kind, ids in leftovers.items()]
             output.note("\n  ".join([f"These go on without {name} (`penstock job cancel ID` stops jobs):", *lines]))
+
         if heir is not None and not yes and not sys.stdin.isatty():
             output.note(
                 f"{name} is still there. When nothing needs the old tokens any more: penstock user delete {name}"
             )
             return
+
         confirm(f"Delete the user {name} with all tokens?", yes)
         client.users.remove(name)
-        output.one({"removed": name, **own.names(), **left}, options.json)
+        output.one({"removed": name, **belongings.names(), **leftovers}, options.json)
 
 
 def _left_behind(client: Client, name: str) -> dict[str, list[str]]:
@@ -340,10 +344,11 @@ def _left_behind(client: Client, name: str) -> dict[str, list[str]]:
         while after is not None:
             page = client.search_jobs(queue.name, status="unfinished", submitter=name, limit=1000, after=after)
             # The search also finds submitters whose names merely contain this name.
-            own = (job for job in page.jobs if (job.submitter or "").partition(" (")[0] == name)
-            offsets += (int(job.id.rpartition("/")[2]) for job in own)
+            user_jobs = (job for job in page.jobs if (job.submitter or "").partition(" (")[0] == name)
+            offsets += (int(job.id.rpartition("/")[2]) for job in user_jobs)
             after = page.next
         jobs += [array_id(queue.name, spans_of(sorted(offsets)))] if offsets else []
+
     watches = [f"{row['about']} (to {row['to']})" for row in pending(client) or () if row["user"] == name]
     return {kind: ids for kind, ids in (("unfinished_jobs", jobs), ("watches", watches)) if ids}
 
@@ -488,6 +493,7 @@ def add_token(
             _is_narrow_push_scope(scope) and _belongs_to_admin(client, owner) and _may_start_commands(client, scope)
         )
         text = client.users.add_token(name, scope or None, ttl, owner)
+
     if exceeds_scope:
         output.warn(UNCONFINED, options.json)
     if config is not None or data is not None:
@@ -495,6 +501,7 @@ def add_token(
         # may not work from other machines.
         published = (data_folder(of_existing_data(config, data)[1]) / ADDRESS_FILE).read_text()
         text = str(Token.parse(text)._replace(address=Address.parse(published)))
+
     if options.json:
         output.print_json({"name": name, "token": text})
     else:
@@ -567,9 +574,9 @@ def delete_token(options: Options, name: str, owner: str | None, config: str | N
     authenticates with the key of the node on this machine, as `penstock token add` does.
     """
     with _for_tokens(options, owner, config, data) as client:
-        is_fine = client.users.revoke_token(name, owner)
+        admin_keeps_access = client.users.revoke_token(name, owner)
         output.one({"revoked": name}, options.json)
-    if not is_fine:
+    if not admin_keeps_access:
         output.note(
             "Passwords are switched off, and no admin has a token left that lasts for a week. Create one before your "
             "login expires: penstock token add NAME"

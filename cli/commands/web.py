@@ -124,10 +124,13 @@ def web(
     endpoints, address = _broker(options)
     listener = _listener(listen, address is not None, tls_cert is not None or behind_proxy, beside_daemon)
     key = key_of(key_file) if address is None else ""
+
     host = tuple(map(name_in, host))
     names = LOCAL_NAMES | {socket.gethostname().lower(), *host}
-    look = partial(_address_now, options)
-    app = new_app(Settings(endpoints, address, key, names, root_path, cors_origin, trace_url, behind_proxy, look))
+    read_address = partial(_address_now, options)
+    app = new_app(
+        Settings(endpoints, address, key, names, root_path, cors_origin, trace_url, behind_proxy, read_address)
+    )
     config = uvicorn.Config(
         app,
         http=Connection,
@@ -138,20 +141,23 @@ def web(
         proxy_headers=False,  # The application handles the proxy headers itself.
         timeout_graceful_shutdown=2,
     )
+
     try:
         config.load()
     except ssl.SSLError as error:
         raise InvalidArgument(
             f"tls_cert {tls_cert} cannot be used: {error}", "give a certificate and its key"
         ) from error
+
     url = _url(listener, "https" if tls_cert else "http", host) + root_path + "/" + (f"?key={key}" if key else "")
     if beside_daemon:
-        shown = f"{url.removesuffix(key)}KEY, where KEY is in {key_file}" if key and hide_key else url
-        output.note(f"The console in the browser: {shown}")
+        displayed_url = f"{url.removesuffix(key)}KEY, where KEY is in {key_file}" if key and hide_key else url
+        output.note(f"The console in the browser: {displayed_url}")
     elif options.json:
         output.print_json({"url": url})
     else:
         output.print_line(url)
+
     raise_file_limit()
     if tls_cert is not None and (context := config.ssl) is not None and hasattr(signal, "SIGHUP"):
         signal.signal(signal.SIGHUP, lambda *_: load_certificate(context, tls_cert, tls_key))
@@ -201,9 +207,11 @@ def name_in(host: str) -> str:
 def _check(root_path: str, origins: tuple[str, ...], trace_url: str, tls_cert: str | None, tls_key: str | None) -> None:
     if not ROOT_PATH.fullmatch(root_path):
         raise InvalidArgument(f"root_path is {root_path!r}", "give a path such as /penstock, without a trailing slash")
-    for each in origins:
-        if not ORIGIN.fullmatch(each):
-            raise InvalidArgument(f"cors_origin is {each!r}", "give a site without a path, such as https://lab.example")
+    for origin in origins:
+        if not ORIGIN.fullmatch(origin):
+            raise InvalidArgument(
+                f"cors_origin is {origin!r}", "give a site without a path, such as https://lab.example"
+            )
     if trace_url and not (trace_url.startswith(("http://", "https://")) and "{trace}" in trace_url):
         raise InvalidArgument(f"trace_url is {trace_url!r}", "give a URL such as https://traces.example/trace/{trace}")
     if tls_key and not tls_cert:
@@ -233,10 +241,11 @@ def _address_now(options: Options) -> str | None:
     return _broker(options)[1]
 
 
-def _listener(listen: str, has_users: bool, is_safe: bool, any_port: bool) -> socket.socket:
+def _listener(listen: str, has_users: bool, is_encrypted: bool, any_port: bool) -> socket.socket:
     """Open the listening socket. Raise InvalidArgument for a malformed address, and Refused if it cannot be used.
 
-    `is_safe` says that connections are encrypted. With `any_port`, a free port is used if the requested port is taken.
+    `is_encrypted` says that connections are encrypted. With `any_port`, a free port is used if the requested port
+    is taken.
     """
     host, port = host_and_port(listen, LISTEN)
     try:
@@ -247,7 +256,7 @@ def _listener(listen: str, has_users: bool, is_safe: bool, any_port: bool) -> so
                     f"{listen} can be reached from other machines, and the broker has no users",
                     "listen on 127.0.0.1, or enable users in the broker: [security] auth = true",
                 )
-            if not is_safe:
+            if not is_encrypted:
                 raise Refused(
                     f"{listen} can be reached from other machines, and passwords would travel without encryption",
                     "give --tls-cert and --tls-key, or --behind-proxy if only a reverse proxy with TLS reaches it",
@@ -255,7 +264,7 @@ def _listener(listen: str, has_users: bool, is_safe: bool, any_port: bool) -> so
         return socket.create_server((host, port), family=family)
     except OSError as error:
         if any_port and error.errno == errno.EADDRINUSE:
-            return _listener(f"{host}:0", has_users, is_safe, any_port=False)
+            return _listener(f"{host}:0", has_users, is_encrypted, any_port=False)
         raise Refused(f"cannot listen at {listen}: {error.strerror}", "choose another address with --listen") from error
 
 

@@ -46,10 +46,12 @@ class ArrivingInput(io.RawIOBase):
                 self._rest = self._chunks.get(timeout=WAIT_S)
             except Empty:
                 self.before_read(True)
+
         if isinstance(chunk := self._rest, BaseException):
             raise chunk
         if not chunk and self.signals:
             raise Interrupted(STOPPED)
+
         view = memoryview(buffer)
         count = min(len(chunk), len(view))
         view[:count] = chunk[:count]
@@ -66,8 +68,11 @@ class ArrivingInput(io.RawIOBase):
 
 
 def send_arriving(source: ArrivingInput, lines: Iterator[bytes], send_all: Callable[[Iterable[bytes]], Sent]) -> Sent:
-    """Send the `lines` of `source` in order, each within about 2 * WAIT_S. Errors are as for `Producer.send_all`."""
-    waiting: list[bytes] = []
+    """Send the `lines` of `source` in order, each within about 2 * BATCH_WAIT_S.
+
+    Errors are as for `Producer.send_all`.
+    """
+    pending_lines: list[bytes] = []
     # An empty call checks the options.
     sent = send_all(())
     due_s = 0.0
@@ -76,12 +81,12 @@ def send_arriving(source: ArrivingInput, lines: Iterator[bytes], send_all: Calla
     def send_if_due(is_paused: bool) -> None:
         nonlocal sent, due_s, size
         size += READ_BYTES
-        if is_paused or size >= PART_BYTES or len(waiting) >= PART_MAX or time.monotonic() >= due_s:
-            batch = [*waiting]
-            waiting[:] = []
+        if is_paused or size >= PART_BYTES or len(pending_lines) >= PART_MAX or time.monotonic() >= due_s:
+            batch = [*pending_lines]
+            pending_lines[:] = []
             if batch:
-                now = send_all(batch)
-                sent = Sent(sent.messages + now.messages, now.last)
+                batch_sent = send_all(batch)
+                sent = Sent(sent.messages + batch_sent.messages, batch_sent.last)
             due_s = time.monotonic() + WAIT_S
             size = 0
 
@@ -89,7 +94,7 @@ def send_arriving(source: ArrivingInput, lines: Iterator[bytes], send_all: Calla
     try:
         try:
             for line in lines:
-                waiting.append(line)
+                pending_lines.append(line)
         except (Interrupted, TooLarge):  # After a refused batch, nothing is waiting.
             send_if_due(True)
             raise

@@ -71,16 +71,16 @@ def stop_by_signal(stop: Callable[[], None]) -> list[int]:
 
     def handle(number: int, frame: FrameType | None) -> None:
         received.append(number)
-        for each in (signal.SIGINT, signal.SIGTERM):
-            signal.signal(each, signal.default_int_handler)
+        for stop_signal in (signal.SIGINT, signal.SIGTERM):
+            signal.signal(stop_signal, signal.default_int_handler)
 
     def stop_when_signalled() -> None:
         reader.recv(1)
         reader.detach()  # Keep the socket open, because later signals are written to it too.
         stop()
 
-    for each in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(each, handle)
+    for stop_signal in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(stop_signal, handle)
     signal.set_wakeup_fd(writer.detach())
     threading.Thread(target=stop_when_signalled, name="penstock-signals", daemon=True).start()
     return received

@@ -15,15 +15,17 @@ if TYPE_CHECKING:
 def warn_of_exposure(client: Client, pool: str, queues: Collection[str]) -> Iterator[str]:
     """Yield a warning if users other than admins may push to these queues. Only admins can find that out."""
     try:
-        roles = {it.name: it.grants for it in client.users.roles()}
+        roles = {role.name: role.grants for role in client.users.roles()}
         users = client.users.list()
     except PermissionDenied:
         return
+
     names = []
     for user in users:
-        grants = [Grant.parse(each) for role in user.roles for each in roles.get(role, ())]
-        if not user.disabled and ADMIN not in user.roles and any(PUSH in rights_on(it, grants) for it in queues):
+        grants = [Grant.parse(grant_text) for role in user.roles for grant_text in roles.get(role, ())]
+        if not user.disabled and ADMIN not in user.roles and any(PUSH in rights_on(queue, grants) for queue in queues):
             names.append(user.name)
+
     if names:
         yield (
             f"{', '.join(sorted(names))} can act as admin, because {pool} runs any allowed code from "

@@ -28,16 +28,16 @@ def flag(name: str, kind: Kind, help: str, default: str = "") -> Decorator:
 
     A nullable option also accepts the word `none`, which means no limit.
     """
-    if nullable := isinstance(kind, Nullable):
+    if is_nullable := isinstance(kind, Nullable):
         kind = kind.kind
-    words = f"{help[:-1]}, or none." if nullable and not isinstance(kind, OneOf) else help
+    help_text = f"{help[:-1]}, or none." if is_nullable and not isinstance(kind, OneOf) else help
     # Add an example to the help text, unless a numeric default already serves as one.
     if kind.example and not default[:1].isdigit():
-        words = with_example(words, kind.example)
-    words += f"  [default: {default}]" if default else ""
+        help_text = with_example(help_text, kind.example)
+    help_text += f"  [default: {default}]" if default else ""
 
     def convert(text: str) -> Any:
-        if nullable and plain(text).lower() == NONE:
+        if is_nullable and plain(text).lower() == NONE:
             return NO_LIMIT
         if isinstance(kind, Milliseconds):
             duration(text)  # Validate here first, because the error from `pack` would mention Python's timedelta.
@@ -49,9 +49,9 @@ def flag(name: str, kind: Kind, help: str, default: str = "") -> Decorator:
         return value
 
     if isinstance(kind, OneOf):
-        choice = click.Choice([*kind.choices, NONE] if nullable else kind.choices)
-        return click.option(flag_name(name), type=choice, callback=lambda _, __, word: _limit(word), help=words)
-    return click.option(flag_name(name), type=convert, metavar=kind.metavar, help=words)
+        choice = click.Choice([*kind.choices, NONE] if is_nullable else kind.choices)
+        return click.option(flag_name(name), type=choice, callback=lambda _, __, word: _limit(word), help=help_text)
+    return click.option(flag_name(name), type=convert, metavar=kind.metavar, help=help_text)
 
 
 def _limit(word: str | None) -> Any:
@@ -69,17 +69,17 @@ def decorated(function: Decorated, decorators: Iterable[Decorator]) -> Decorated
     return function
 
 
-def queue_flags(of: str, new: bool) -> Decorator:
-    """Return a decorator that adds the options of a queue, topic or table, as selected by `of`.
+def queue_flags(kind: str, is_creating: bool) -> Decorator:
+    """Return a decorator that adds the options of a queue, topic or table, as selected by `kind`.
 
-    With `new`, it also adds the options that can only be set at creation. Otherwise it adds `--unset`.
+    With `is_creating`, it also adds the options that can only be set at creation. Otherwise it adds `--unset`.
     """
     flags = [
-        flag(option.user_name, option.kind, option.help, _default(option) if new else "")
+        flag(option.user_name, option.kind, option.help, _default(option) if is_creating else "")
         for option in OPTIONS.values()
-        if of in option.of and (new or not option.fixed)
+        if kind in option.of and (is_creating or not option.fixed)
     ]
-    if not new:
+    if not is_creating:
         help = "Return an option to its default. Can be repeated."
         flags.append(click.option("--unset", metavar="OPTION", multiple=True, help=help))
     return lambda function: decorated(function, flags)
@@ -93,9 +93,9 @@ def _default(option: Option) -> str:
 
 def given(values: dict[str, Any]) -> dict[str, Any]:
     """Return only the options that the user passed, as keyword arguments for `Client` methods."""
-    found = {
+    options = {
         name: None if value is NO_LIMIT else value for name, value in values.items() if value not in (None, (), {})
     }
-    if isinstance(found.get("due"), timedelta) and "delay" not in found:
-        found["delay"] = found.pop("due")
-    return found
+    if isinstance(options.get("due"), timedelta) and "delay" not in options:
+        options["delay"] = options.pop("due")
+    return options

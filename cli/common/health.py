@@ -106,6 +106,7 @@ def _alerts(client: Client) -> Iterator[alerts.Alert]:
     if status["storage"].get("refuses_results"):
         yield alerts.Alert(alerts.CLUSTER, "Storage", REFUSES_RESULTS, True, "penstock job forget --help")
         yield from _of_held_results(client, pools)
+
     yield from alerts.of_cluster(client.cluster())
     yield from alerts.of_pools(pools)
     yield from alerts.of_handlers(pools)
@@ -117,8 +118,10 @@ def _alerts(client: Client) -> Iterator[alerts.Alert]:
 
 def _of_held_results(client: Client, pools: Sequence[PoolInfo]) -> Iterator[alerts.Alert]:
     """Name the jobs whose workers wait for room in the storage."""
-    workers = sorted((it for pool in pools for it in pool.workers if it.queue), key=lambda it: it.since_ms or 0)
-    for id in [*dict.fromkeys(f"{it.queue}/{it.offset}" for it in workers)][:ASKED_MAX]:
+    workers = sorted(
+        (worker for pool in pools for worker in pool.workers if worker.queue), key=lambda worker: worker.since_ms or 0
+    )
+    for id in [*dict.fromkeys(f"{worker.queue}/{worker.offset}" for worker in workers)][:ASKED_MAX]:
         with suppress(NotFound, PermissionDenied):  # The queue has just been deleted, or the job is another user's.
             for reason in client.job(id).explain():
                 if reason.code == "result_held":
@@ -128,44 +131,48 @@ def _of_held_results(client: Client, pools: Sequence[PoolInfo]) -> Iterator[aler
 def _of_queues(client: Client, pools: Sequence[PoolInfo], now_ms: int) -> Iterator[alerts.Alert]:
     rows = client.overview().queues.values()
     # The counts alone show neither that a queue is full nor that a key holds it up.
-    stuck: dict[str, QueueInfo | TopicInfo] = {it.name: it for it in client.list_queues() if alerts.is_full(it)}
+    stuck_queues: dict[str, QueueInfo | TopicInfo] = {
+        queue.name: queue for queue in client.list_queues() if alerts.is_full(queue)
+    }
     for row in rows:
         if alerts.unfinished(row) >= LONG_BACKLOG:
             with suppress(NotFound):  # The queue has just been deleted.
                 if (info := client.describe(row.name)).blocking_key is not None:
-                    stuck[row.name] = info
-    for index, it in enumerate(alerts.of_queues(rows, stuck)):
-        if index >= ASKED_MAX and it.name in stuck:
-            it = alerts.explained(it, stuck[it.name], pools, now_ms)
+                    stuck_queues[row.name] = info
+
+    for index, alert in enumerate(alerts.of_queues(rows, stuck_queues)):
+        if index >= ASKED_MAX and alert.name in stuck_queues:
+            alert = alerts.explained(alert, stuck_queues[alert.name], pools, now_ms)
         elif index < ASKED_MAX:
             try:
-                info = client.describe(it.name)
-                it = alerts.explained(it, info, pools, now_ms)
+                info = client.describe(alert.name)
+                alert = alerts.explained(alert, info, pools, now_ms)
                 if alerts.is_full(info):
                     with suppress(PermissionDenied):  # The user may not be allowed to read jobs.
-                        it = alerts.filled(it, client.search_jobs(it.name, limit=NEWEST_MAX).jobs)
+                        alert = alerts.filled(alert, client.search_jobs(alert.name, limit=NEWEST_MAX).jobs)
             except NotFound:  # The queue has just been deleted.
                 continue
-        yield it
+        yield alert
 
 
-def report(found: list[str]) -> dict[str, Any]:
-    """Return the JSON response of a health check that found the problems in `found`."""
-    return {"ok": not found, "problems": found}
+def report(findings: list[str]) -> dict[str, Any]:
+    """Return the JSON response of a health check that found the problems in `findings`."""
+    return {"ok": not findings, "problems": findings}
 
 
 def with_health(app: App, options: Options) -> App:
     """Wrap the WSGI application `app` so that it also serves /healthz and /readyz."""
     options = replace(options, timeout=READY_S)
 
-    def answer(environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
+    def handle_request(environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
         path = environ.get("PATH_INFO")
         if path not in ("/healthz", "/readyz"):
             return app(environ, start_response)
-        found = problems(options) if path == "/readyz" else []
-        start_response(
-            UNAVAILABLE if found else OK, [("Content-Type", "application/json"), ("Cache-Control", "no-store")]
-        )
-        return [json.dumps(report(found)).encode() + b"\n"]
 
-    return answer
+        findings = problems(options) if path == "/readyz" else []
+        start_response(
+            UNAVAILABLE if findings else OK, [("Content-Type", "application/json"), ("Cache-Control", "no-store")]
+        )
+        return [json.dumps(report(findings)).encode() + b"\n"]
+
+    return handle_request

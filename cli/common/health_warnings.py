@@ -30,26 +30,30 @@ def find_warnings(client: Client) -> Iterator[str]:
     offers = client._run(pool_offers())
     for check in (_check_code, _check_tokens, _check_waits, _check_exposure):
         yield from check(client, offers)
-    for it in client.status().get("failing_pools", ()):
-        text = f"the pool of {it['tasks']} on {it['host']} keeps failing to start: {it['why']} (see that host's log)"
+
+    for pool in client.status().get("failing_pools", ()):
+        text = (
+            f"the pool of {pool['tasks']} on {pool['host']} keeps failing to start: {pool['why']} (see that host's log)"
+        )
         yield "".join(char if char.isprintable() else " " for char in text)
 
 
 def find_slow_disks(options: Options, cluster: ClusterInfo) -> Iterator[str]:
     """Ask each living node about its disk, and yield the warnings. This needs no primary."""
     with options.connect(read_only=True) as client:
-        first = client.status()
+        first_status = client.status()
+
     for member in filter(cluster.answers, cluster.members):
-        status = first
+        status = first_status
         disk = f"the disk of node {name_node(member)}"
-        if member.node != first["node"] and member.endpoint:
+        if member.node != first_status["node"] and member.endpoint:
             try:
                 with replace(options, endpoint=(member.endpoint,)).connect(read_only=True) as client:
                     status = client.status()
             except PenstockError as error:
                 yield f"{disk} was not checked: {error.message}"
         # Through a tunnel, a node's address may lead to another broker.
-        if (status["cluster"], status["node"]) == (first["cluster"], member.node) and "slow_disk_ms" in status:
+        if (status["cluster"], status["node"]) == (first_status["cluster"], member.node) and "slow_disk_ms" in status:
             yield (
                 f"{disk} is slow, and commits took up to {status['slow_disk_ms']} ms in the last minute: "
                 f"move {status['data']} to a disk that the jobs do not use, and raise election_timeout if the primary "
@@ -58,21 +62,21 @@ def find_slow_disks(options: Options, cluster: ClusterInfo) -> Iterator[str]:
 
 
 def _check_code(client: Client, offers: Sequence[PoolOffer]) -> Iterator[str]:
-    for queue in sorted({queue for it in offers for queue, _ in it.runs}):
+    for queue in sorted({queue for offer in offers for queue, _ in offer.runs}):
         yield from _compare_code(client, queue, offers)
 
 
 def _check_waits(client: Client, offers: Sequence[PoolOffer]) -> Iterator[str]:
-    for it in offers:
-        for queue, offset, hosts, left_ms in it.waits:
+    for offer in offers:
+        for queue, offset, hosts, remaining_ms in offer.waits:
             job = f"the job {queue}/{offset}"
             command = f"job explain {queue}/{offset}"
             if offset is None:  # The user may not read all jobs of this queue.
                 job = f"a job of {queue}"
                 command = "pool list"
             yield (
-                f"{job} has failed on {it.info.host}, and its last attempt waits up to {age_text(left_ms / 1000)} "
-                f"for a free rank on {' or '.join(hosts)} (penstock {command})"
+                f"{job} has failed on {offer.info.host}, and its last attempt waits up to "
+                f"{age_text(remaining_ms / 1000)} for a free rank on {' or '.join(hosts)} (penstock {command})"
             )
 
 
@@ -80,22 +84,24 @@ def _check_exposure(client: Client, offers: Sequence[PoolOffer]) -> Iterator[str
     from .exposure import warn_of_exposure
 
     if client._connection.credentials is not None:
-        for it in offers:
-            queues = {queue for queue, task in it.runs if pool_option(task)}
-            if queues and it.info.user is None and not it.confines:
-                yield from warn_of_exposure(client, f"the pool {it.info.name} on {it.info.host}", queues)
+        for offer in offers:
+            queues = {queue for queue, task in offer.runs if pool_option(task)}
+            if queues and offer.info.user is None and not offer.confines:
+                yield from warn_of_exposure(client, f"the pool {offer.info.name} on {offer.info.host}", queues)
 
 
 def _check_tokens(client: Client, offers: Sequence[PoolOffer]) -> Iterator[str]:
     from ...alloc.script import job_name
 
-    for it in offers:
+    for offer in offers:
         # The token of an allocation lasts as long as the allocation, and is not meant to be renewed.
-        is_allocated = it.token and it.token[0] == job_name(it.info.name.rpartition("/")[2]) and "/" in it.info.name
-        if it.token and it.token[1] < time.time() * 1000 + SOON_MS and not is_allocated:
+        is_allocated = (
+            offer.token and offer.token[0] == job_name(offer.info.name.rpartition("/")[2]) and "/" in offer.info.name
+        )
+        if offer.token and offer.token[1] < time.time() * 1000 + SOON_MS and not is_allocated:
             yield (
-                f"the token {it.token[0]!r} of the pool {it.info.name} on {it.info.host} expires at "
-                f"{moment_text(it.token[1])}, and the pool then stops: restart it with a new token"
+                f"the token {offer.token[0]!r} of the pool {offer.info.name} on {offer.info.host} expires at "
+                f"{moment_text(offer.token[1])}, and the pool then stops: restart it with a new token"
             )
 
 
@@ -104,24 +110,32 @@ def _compare_code(client: Client, queue: str, offers: Sequence[PoolOffer]) -> It
     from ...client.code.comparing import parse_digests
     from ...client.connection.operations import pool_code
 
-    tasks = dict[str, set[str]]()
-    hosts = dict[str, set[str]]()
-    for it in offers:
-        if own := {task for name, task in it.runs if name == queue and not pool_option(task)}:
-            tasks.setdefault(it.info.code, set()).update(own)
-            hosts.setdefault(it.info.code, set()).add(it.info.host)
-    modules = dict[str, dict[str, str]]()
-    if len(tasks) > 1:
-        for code in tasks:
+    tasks_by_code = dict[str, set[str]]()
+    hosts_by_code = dict[str, set[str]]()
+    for offer in offers:
+        if queue_tasks := {task for name, task in offer.runs if name == queue and not pool_option(task)}:
+            tasks_by_code.setdefault(offer.info.code, set()).update(queue_tasks)
+            hosts_by_code.setdefault(offer.info.code, set()).add(offer.info.host)
+
+    digests_by_code = dict[str, dict[str, str]]()
+    if len(tasks_by_code) > 1:
+        for code in tasks_by_code:
             with suppress(InvalidArgument, NotFound):  # The broker is too old, or the queue has just been deleted.
-                modules[code] = parse_digests(client._run(pool_code(queue, code))["modules"])
-    for one, other in combinations(sorted(tasks), 2):
-        ours = modules.get(one)
-        theirs = modules.get(other)
-        is_same = ours and theirs and all(theirs.get(name, digest) == digest for name, digest in ours.items())
-        if (shared := tasks[one] & tasks[other]) and not is_same:
-            where = " and on ".join(f"{', '.join(sorted(hosts[code]))} (code {code})" for code in (one, other))
+                digests_by_code[code] = parse_digests(client._run(pool_code(queue, code))["modules"])
+
+    for first_code, second_code in combinations(sorted(tasks_by_code), 2):
+        first_digests = digests_by_code.get(first_code)
+        second_digests = digests_by_code.get(second_code)
+        is_same = (
+            first_digests
+            and second_digests
+            and all(second_digests.get(name, digest) == digest for name, digest in first_digests.items())
+        )
+        if (shared_tasks := tasks_by_code[first_code] & tasks_by_code[second_code]) and not is_same:
+            locations = " and on ".join(
+                f"{', '.join(sorted(hosts_by_code[code]))} (code {code})" for code in (first_code, second_code)
+            )
             yield (
-                f"the pools on {where} run different code for the task {min(shared)} of {queue}, so results may "
-                "differ: copy the same files to all hosts, and restart their pools"
+                f"the pools on {locations} run different code for the task {min(shared_tasks)} of {queue}, so "
+                "results may differ: copy the same files to all hosts, and restart their pools"
             )

@@ -52,12 +52,12 @@ def choose_error_stream(arguments: Sequence[str]) -> TextIO:
 
 def _runs_service(arguments: Sequence[str]) -> bool:
     """Return whether the command runs a broker or a pool. It may have failed before click has parsed `arguments`."""
-    words = [*arguments]
-    while words and words[0].startswith("-"):
-        option = words.pop(0)
+    argv = [*arguments]
+    while argv and argv[0].startswith("-"):
+        option = argv.pop(0)
         if option in OPTIONS_WITH_VALUES:
-            del words[:1]
-    match SEPARATOR.split("-".join(words[:2])):  # `pool-start` is an alias of `pool start`.
+            del argv[:1]
+    match SEPARATOR.split("-".join(argv[:2])):  # `pool-start` is an alias of `pool start`.
         case ["serve" | "up", *_]:
             return True
         case [group, command, *_]:

@@ -35,10 +35,11 @@ def parse_json(text: str, name: str, hint: str = EXAMPLE, levels: int = LEVELS_M
     except RecursionError as error:
         raise _too_deep(name, levels) from error
     except ValueError as error:
-        right = repaired(text)
+        suggestion = repaired(text)
         raise InvalidArgument(
-            f"{name} is not JSON: {error}", hint if right is None else f"did you mean {right[:SHOWN_MAX]}"
+            f"{name} is not JSON: {error}", hint if suggestion is None else f"did you mean {suggestion[:SHOWN_MAX]}"
         ) from error
+
     if text.count("[") + text.count("{") > levels and _levels(value) > levels:
         raise _too_deep(name, levels)
     return value
@@ -54,11 +55,11 @@ def parse_value(text: str, name: str, hint: str) -> Any:
     except InvalidArgument as error:
         if isinstance(error.__cause__, RecursionError) or error.__cause__ is None:
             raise
-        right = repaired(text)
-        if right is None and not _BEGUN.match(_plain_quotes(text)):
+        suggestion = repaired(text)
+        if suggestion is None and not _BEGUN.match(_plain_quotes(text)):
             return text
-        meant = "" if right is None else f"did you mean {right[:SHOWN_MAX]}? "
-        raise InvalidArgument(error.message, meant + hint) from error
+        question = "" if suggestion is None else f"did you mean {suggestion[:SHOWN_MAX]}? "
+        raise InvalidArgument(error.message, question + hint) from error
 
 
 def repaired(text: str) -> str | None:
@@ -72,12 +73,13 @@ def repaired(text: str) -> str | None:
     if text[0] == "[" and "," not in text and not set(text) & {'"', "'", "{"}:
         # A single word in brackets, such as [draft], is more likely text than a list whose quotes the shell removed.
         return None
-    tried = _TOKEN.sub(_as_json, text)
+
+    candidate = _TOKEN.sub(_as_json, text)
     try:
-        json.loads(tried)
+        json.loads(candidate)
     except (ValueError, RecursionError):
         return None
-    return tried
+    return candidate
 
 
 def _plain_quotes(text: str) -> str:
@@ -90,7 +92,9 @@ def _levels(value: Any) -> int:
     level = [value]
     while level := [item for item in level if isinstance(item, (list, dict))]:
         count += 1
-        level = [item for each in level for item in (each.values() if isinstance(each, dict) else each)]
+        level = [
+            item for container in level for item in (container.values() if isinstance(container, dict) else container)
+        ]
     return count
 
 
@@ -101,19 +105,19 @@ def _too_deep(name: str, levels: int) -> InvalidArgument:
     )
 
 
-def _as_json(found: re.Match[str]) -> str:
+def _as_json(match: re.Match[str]) -> str:
     """Convert one token of almost valid JSON to valid JSON."""
-    kind = found.lastgroup
-    part = found[0]
+    kind = match.lastgroup
+    token = match[0]
     if kind == "single":
-        return json.dumps(re.sub(r"\\(.)", r"\1", part[1:-1]), ensure_ascii=False)
+        return json.dumps(re.sub(r"\\(.)", r"\1", token[1:-1]), ensure_ascii=False)
     if kind == "comma":
         return ""
     if kind == "word":
-        word = part.rstrip()
+        word = token.rstrip()
         try:
             json.loads(word)
-            return part
+            return token
         except ValueError:
             return _PYTHON.get(word) or json.dumps(word, ensure_ascii=False)
-    return part
+    return token

@@ -37,31 +37,34 @@ class Belongings(NamedTuple):
     def of(cls, client: Client, user: str) -> Belongings:
         now_ms = round(time.time() * 1000)
         return cls(
-            [each for each in client.schedules.list() if each.user == user],
-            [each for each in client.users.tokens(user) if each.issuer is None or _lasts(each, now_ms)],
-            [each for each in client.users.clients() if each.user == user],
-            [each for each in client.pools() if each.user == user],
+            [schedule for schedule in client.schedules.list() if schedule.user == user],
+            [token for token in client.users.tokens(user) if token.issuer is None or _lasts(token, now_ms)],
+            [connection for connection in client.users.clients() if connection.user == user],
+            [pool for pool in client.pools() if pool.user == user],
         )
 
     def lines(self) -> Iterator[str]:
         """Yield a line of text for each schedule, token, pool and connection, to show before the user is deleted."""
         pools = {pool.client for pool in self.pools}
-        yield from _listed(f"the schedule {each.name}, which creates jobs in {each.queue}" for each in self.schedules)
-        yield from _listed(f"the token {each.name} for {_allowed(each)}" for each in self.tokens)
         yield from _listed(
-            f"the pool {each.name} on {each.host}, which works on {', '.join(each.queues)} and has "
-            f"{count_text(each.in_hand)} jobs" for each in self.pools
+            f"the schedule {schedule.name}, which creates jobs in {schedule.queue}" for schedule in self.schedules
+        )
+        yield from _listed(f"the token {token.name} for {_allowed(token)}" for token in self.tokens)
+        yield from _listed(
+            f"the pool {pool.name} on {pool.host}, which works on {', '.join(pool.queues)} and has "
+            f"{count_text(pool.in_hand)} jobs" for pool in self.pools
         )  # fmt: skip
         yield from _listed(
-            f"the connection of {each.name}" + (f", which has {count_text(each.leased)} messages" * bool(each.leased))
-            for each in self.clients
-            if each.id not in pools
+            f"the connection of {client.name}"
+            + (f", which has {count_text(client.leased)} messages" * bool(client.leased))
+            for client in self.clients
+            if client.id not in pools
         )
 
     def names(self) -> dict[str, list[str]]:
         """Return the names of the user's schedules, tokens, clients and pools, by type, for machine-readable output."""
-        found = {kind: [each.name for each in getattr(self, kind)] for kind in self._fields}
-        return {kind: names for kind, names in found.items() if names}
+        names_by_kind = {kind: [item.name for item in getattr(self, kind)] for kind in self._fields}
+        return {kind: names for kind, names in names_by_kind.items() if names}
 
 
 def _lasts(token: TokenInfo, now_ms: int) -> bool:
@@ -73,16 +76,16 @@ def _allowed(token: TokenInfo) -> str:
 
 
 def _listed(lines: Iterable[str]) -> Iterator[str]:
-    some = [*lines]
-    yield from some[:LISTED_MAX]
-    if some[LISTED_MAX:]:
-        yield f"{len(some) - LISTED_MAX} more of these"
+    all_lines = [*lines]
+    yield from all_lines[:LISTED_MAX]
+    if all_lines[LISTED_MAX:]:
+        yield f"{len(all_lines) - LISTED_MAX} more of these"
 
 
 # -- handing over ------------------------------------------------------------------------------------------------------
 
 
-def hand_over(client: Client, own: Belongings, user: str, heir: str) -> dict[str, str]:
+def hand_over(client: Client, belongings: Belongings, user: str, heir: str) -> dict[str, str]:
     """Transfer the schedules of `user` to `heir`, and create replacement tokens for `heir`.
 
     One token is created for each old token, and one for each host whose pools use a login. Return the new tokens, keyed
@@ -91,35 +94,45 @@ def hand_over(client: Client, own: Belongings, user: str, heir: str) -> dict[str
     Raise NotFound if `heir` does not exist, and InvalidArgument if `heir` lacks the necessary rights. Nothing is
     changed in either case.
     """
-    users = {each.name: each for each in client.users.list()}
-    to = users.get(heir) or client.users.get(heir)  # `client.users.get` raises NotFound for an unknown user.
-    _check(client, own, users, users[user], to)
-    for schedule in own.schedules:
+    users = {info.name: info for info in client.users.list()}
+    heir_info = users.get(heir) or client.users.get(heir)  # `client.users.get` raises NotFound for an unknown user.
+    _check(client, belongings, users, users[user], heir_info)
+
+    for schedule in belongings.schedules:
         client.schedules.give(schedule.name, heir)
+
     now_ms = round(time.time() * 1000)
-    taken = {each.name for each in client.users.tokens(heir)}
-    made: dict[str, str] = {}
-    for token in own.tokens:
+    used_names = {heir_token.name for heir_token in client.users.tokens(heir)}
+    new_tokens: dict[str, str] = {}
+    for token in belongings.tokens:
         if _lasts(token, now_ms):
-            left_ms = None if token.expires_ms is None else token.expires_ms - now_ms
-            name = _free_name(token.name, user, taken)
-            made[token.name] = client.users.add_token(name, token.scope, left_ms and left_ms / 1000, heir)
-            taken.add(name)
-    for host, queues in _with_logins(own).items():
-        name = _free_name(f"pool-{host}", user, taken | made.keys())
-        made[name] = client.users.add_token(name, [f"{PULL}:{queue}" for queue in sorted(queues)], user=heir)
-    return made
+            remaining_ms = None if token.expires_ms is None else token.expires_ms - now_ms
+            name = _free_name(token.name, user, used_names)
+            new_tokens[token.name] = client.users.add_token(
+                name, token.scope, remaining_ms and remaining_ms / 1000, heir
+            )
+            used_names.add(name)
+
+    for host, queues in _with_logins(belongings).items():
+        name = _free_name(f"pool-{host}", user, used_names | new_tokens.keys())
+        new_tokens[name] = client.users.add_token(name, [f"{PULL}:{queue}" for queue in sorted(queues)], user=heir)
+    return new_tokens
 
 
-def _check(client: Client, own: Belongings, users: dict[str, UserInfo], user: UserInfo, heir: UserInfo) -> None:
+def _check(client: Client, belongings: Belongings, users: dict[str, UserInfo], user: UserInfo, heir: UserInfo) -> None:
     if heir.name == user.name or heir.disabled:
-        why = "is disabled" if heir.disabled else "is the user being deleted"
-        raise InvalidArgument(f"{heir.name} {why}", "name the user who takes over")
-    if ADMIN in user.roles and not any(ADMIN in it.roles and not it.disabled for it in users.values() if it != user):
+        reason = "is disabled" if heir.disabled else "is the user being deleted"
+        raise InvalidArgument(f"{heir.name} {reason}", "name the user who takes over")
+    if ADMIN in user.roles and not any(
+        ADMIN in other_user.roles and not other_user.disabled for other_user in users.values() if other_user != user
+    ):
         raise InvalidArgument(f"{user.name} is the last admin", "give another user the role admin first")
+
     roles = {role.name: [*map(Grant.parse, role.grants)] for role in client.users.roles()}
-    before, after = ([*chain.from_iterable(roles[name] for name in each.roles)] for each in (user, heir))
-    missing = [str(it) for it in _needed(own) if _covers(before, it) and not _covers(after, it)]
+    user_grants, heir_grants = ([*chain.from_iterable(roles[name] for name in person.roles)] for person in (user, heir))
+    missing = [
+        str(grant) for grant in _needed(belongings) if _covers(user_grants, grant) and not _covers(heir_grants, grant)
+    ]
     if missing:
         raise InvalidArgument(
             f"{heir.name} lacks rights needed to take over from {user.name}: {', '.join(missing)}",
@@ -128,11 +141,11 @@ def _check(client: Client, own: Belongings, users: dict[str, UserInfo], user: Us
         )
 
 
-def _needed(own: Belongings) -> dict[Grant, None]:
+def _needed(belongings: Belongings) -> dict[Grant, None]:
     """Return the grants that the user's schedules, tokens and pools need, without duplicates."""
-    needed = [Grant(PUSH, each.queue) for each in own.schedules]
-    needed += [Grant.parse(text) for token in own.tokens for text in token.scope or ()]
-    needed += [Grant(PULL, queue) for queues in _with_logins(own).values() for queue in sorted(queues)]
+    needed = [Grant(PUSH, schedule.queue) for schedule in belongings.schedules]
+    needed += [Grant.parse(text) for token in belongings.tokens for text in token.scope or ()]
+    needed += [Grant(PULL, queue) for queues in _with_logins(belongings).values() for queue in sorted(queues)]
     return dict.fromkeys(grant for grant in needed if grant.right != ISSUE)
 
 
@@ -140,16 +153,16 @@ def _covers(grants: Iterable[Grant], needed: Grant) -> bool:
     return any(grant.includes(needed) for grant in grants)
 
 
-def _with_logins(own: Belongings) -> dict[str, set[str]]:
+def _with_logins(belongings: Belongings) -> dict[str, set[str]]:
     """Return, for each host, the queues of the pools that run with the user's login rather than a token."""
-    logins = {each.id for each in own.clients if each.kind == LOGIN}
-    found: dict[str, set[str]] = {}
-    for pool in own.pools:
+    logins = {client.id for client in belongings.clients if client.kind == LOGIN}
+    queues_by_host: dict[str, set[str]] = {}
+    for pool in belongings.pools:
         if pool.client in logins:
-            found.setdefault(pool.host, set()).update(pool.queues)
-    return found
+            queues_by_host.setdefault(pool.host, set()).update(pool.queues)
+    return queues_by_host
 
 
-def _free_name(name: str, user: str, taken: Container[str]) -> str:
+def _free_name(name: str, user: str, used_names: Container[str]) -> str:
     names: Iterable[str] = chain((name, f"{name} of {user}"), (f"{name} of {user} {number}" for number in count(2)))
-    return next(each for each in names if each not in taken)
+    return next(candidate for candidate in names if candidate not in used_names)

@@ -59,6 +59,7 @@ def _flags(names: Iterable[str]) -> Iterator[Decorator]:
     yield click.option(
         "--key", help="Key of the message. A queue that is ordered by key delivers one message per key at a time."
     )
+
     for name in names:
         option = PROPERTIES[name]
         if name == "due":

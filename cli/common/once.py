@@ -62,11 +62,11 @@ def warn_of_skipped(
     output.warn(text, as_json)
 
 
-def go_on(error: PenstockError, once: str | None, rest: str) -> None:
+def go_on(error: PenstockError, once: str | None, advice: str) -> None:
     """Extend the error's hint with how to continue a bulk command that has failed partway.
 
-    If `once` (the --once id) is set, the advice is to repeat the command. Otherwise the advice is the text in `rest`.
+    If `once` (the --once id) is set, the advice is to repeat the command. Otherwise the advice is the text in `advice`.
     """
     if once is not None:
-        rest = f"then repeat this command with --once {once}: it adds what is missing"
-    error.hint = "; ".join(filter(None, (error.hint, rest)))
+        advice = f"then repeat this command with --once {once}: it adds what is missing"
+    error.hint = "; ".join(filter(None, (error.hint, advice)))

@@ -71,8 +71,8 @@ def size(value: str | int) -> int:
 def memory(value: str | int) -> int:
     """Parse an amount of memory, such as 4GiB, into bytes."""
     with named_by_click():
-        found: int = Memory(0).pack(str(value), "")
-        return found
+        memory_bytes: int = Memory(0).pack(str(value), "")
+        return memory_bytes
 
 
 # Example values for --help, keyed by the name of the option's parser function or by its metavar.
@@ -84,22 +84,22 @@ EXAMPLES: Final = {
 
 def with_example(help: str, example: str) -> str:
     """Return an option's help with an example value added, unless it already has an example."""
-    text, default, rest = help.partition("  [default: ")
-    return help if "such as" in text else f"{text} Example: {example}.{default}{rest}"
+    text, default_marker, default_text = help.partition("  [default: ")
+    return help if "such as" in text else f"{text} Example: {example}.{default_marker}{default_text}"
 
 
 def host_and_port(text: str, example: str) -> tuple[str, int]:
     """Parse the HOST:PORT value of --listen. Raise InvalidArgument if it is malformed."""
     scheme, _, address = plain(text).rpartition("://")
     if (
-        why := f"leave out {scheme}://"
+        problem := f"leave out {scheme}://"
         if scheme
         else "it has no host"
         if address.isdecimal()
         else why_no_place(address)
     ):
         raise InvalidArgument(
-            f"--listen is {text!r}: {why}", f"give HOST:PORT, such as {example}; port 0 is any free one"
+            f"--listen is {text!r}: {problem}", f"give HOST:PORT, such as {example}; port 0 is any free one"
         )
     host, _, port = address.rpartition(":")
     return host.strip("[]"), 0 if port == ANY_PORT else int(port)
@@ -135,13 +135,13 @@ class Options:
         """
         from ...client import connect  # Imported late to keep startup fast.
 
-        where = list(self.endpoints)
-        with self.reaching(where, read_only):
+        addresses = list(self.endpoints)
+        with self.reaching(addresses, read_only):
             endpoints = [*self.endpoint] or None
             return connect(endpoints, user=self.user, retry_for=self.patience, read_only=read_only, name=name)
 
     def outlast_elections(self, client: Client) -> None:
-        """Make a client that is about to wait for jobs as patient as a Python program's, unless --timeout is given."""
+        """Let a client that will wait for jobs outlast outages as in a Python program, unless --timeout is given."""
         from ...client.connection.base_connection import LONG_OUTAGE_MS
 
         if self.timeout is None:
@@ -149,8 +149,8 @@ class Options:
                 client._connection.retry_for(LONG_OUTAGE_MS)
 
     @contextmanager
-    def reaching(self, where: Sequence[str], read_only: bool = False) -> Iterator[None]:
-        """Add a helpful hint to errors from connecting to the endpoints in `where`.
+    def reaching(self, endpoints: Sequence[str], read_only: bool = False) -> Iterator[None]:
+        """Add a helpful hint to errors from connecting to the endpoints in `endpoints`.
 
         With --json, also silence the client's log within the block.
         """
@@ -163,23 +163,24 @@ class Options:
         try:
             yield
         except (NoQuorum, Timeout, Closed) as error:
-            what = f"no primary answers within {self.patience:g} s: {error.message.split(' s: ', 1)[-1]}"
+            message = f"no primary answers within {self.patience:g} s: {error.message.split(' s: ', 1)[-1]}"
             if isinstance(error, NoQuorum):
                 if read_only:  # Scripts see this text among the problems of `health --ready`.
-                    why = "too few of its nodes are connected"
-                    what = f"the cluster elected no primary within {self.patience:g} s: {why}"
+                    reason = "too few of its nodes are connected"
+                    message = f"the cluster elected no primary within {self.patience:g} s: {reason}"
                 hint = "`penstock node list` shows the nodes; commands that only read work with --local"
-                raise NoQuorum(what, f"{error.hint}; {hint}") from error
+                raise NoQuorum(message, f"{error.hint}; {hint}") from error
             if ONLY_REPLICAS in error.message:
-                raise Closed(what, error.hint) from error
+                raise Closed(message, error.hint) from error
+
             refusal = re.search(f"{NOT_ATTEMPTED} [^;]*", str(error))
             raise Closed(
-                f"no broker answers at {', '.join(where)} within {self.patience:g} s",
-                (error.hint if any(map(is_ssh, where)) else "")
+                f"no broker answers at {', '.join(endpoints)} within {self.patience:g} s",
+                (error.hint if any(map(is_ssh, endpoints)) else "")
                 or (refusal[0] if refusal else "")
-                or _unknown_host(where)
-                or _other_logins(where)
-                or _moved(where)
+                or _unknown_host(endpoints)
+                or _other_logins(endpoints)
+                or _moved(endpoints)
                 or "start one with `penstock serve` or `penstock up`, or give its address with --endpoint",
             ) from error
         finally:
@@ -222,8 +223,8 @@ def _common() -> list[click.Parameter]:
     ]
 
 
-def _take(ctx: click.Context, before: Options) -> Options:
-    """Remove --json, --endpoint, --user and --timeout from the click parameters, and return `before` updated with them.
+def _take(ctx: click.Context, inherited: Options) -> Options:
+    """Remove the common options from the click parameters, and return `inherited` updated with them.
 
     Only the top-level group reads the environment variables. If each subcommand read them again, they would override
     options given before the subcommand, and `penstock --endpoint ...` would reach the wrong broker.
@@ -234,8 +235,8 @@ def _take(ctx: click.Context, before: Options) -> Options:
     values: dict[str, Any] = {}
     for name in ("json", "endpoint", "user", "timeout"):
         value = ctx.params.pop(name)
-        values[name] = value if ctx.get_parameter_source(name) in sources else getattr(before, name)
-    return replace(before, **values)
+        values[name] = value if ctx.get_parameter_source(name) in sources else getattr(inherited, name)
+    return replace(inherited, **values)
 
 
 def _unknown_host(endpoints: Sequence[str]) -> str:
@@ -268,11 +269,11 @@ def _load_logins() -> Contexts:
 
 def _other_logins(endpoints: Sequence[str]) -> str:
     """Return a hint if there are stored logins but none is current, as after a logout. Otherwise return ""."""
-    known = _load_logins()
-    if known.current or not known.tokens or [*endpoints] != [DEFAULT_ENDPOINT]:
+    logins = _load_logins()
+    if logins.current or not logins.tokens or [*endpoints] != [DEFAULT_ENDPOINT]:
         return ""
     return (
-        f"none of your logins is the current one: choose {' or '.join(known.tokens)} with `penstock context use NAME`"
+        f"none of your logins is the current one: choose {' or '.join(logins.tokens)} with `penstock context use NAME`"
     )
 
 
@@ -299,9 +300,12 @@ class Command(click.Command):
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """List the command's own options and the common options in separate sections."""
         options = [param for param in self.get_params(ctx) if isinstance(param, click.Option)]
-        own = len(options) - len(_common()) - 1  # Subtract 1 for the help option, which comes last.
-        for title, some in (("Options", options[:own]), ("Common options", options[own:])):
-            if records := [record for option in some if (record := option.get_help_record(ctx)) is not None]:
+        specific_count = len(options) - len(_common()) - 1  # Subtract 1 for the help option, which comes last.
+        for title, section_options in (
+            ("Options", options[:specific_count]),
+            ("Common options", options[specific_count:]),
+        ):
+            if records := [record for option in section_options if (record := option.get_help_record(ctx)) is not None]:
                 with formatter.section(title):
                     formatter.write_dl(records)
 
@@ -310,21 +314,23 @@ class Command(click.Command):
             from .swallowed_words import refuse_swallowed_dry_run  # Imported late to keep startup fast.
 
             refuse_swallowed_dry_run(ctx, args)
-        words = placed(self, ctx, args)
+
+        argv = placed(self, ctx, args)
         try:
-            rest = super().parse_args(ctx, [*words])
+            remaining_args = super().parse_args(ctx, [*argv])
             # A duration with a unit is neither JSON nor a program, but it would be taken for one.
             hint = _hint_for_wait(self.params, args) if ctx.params.get("wait") is True else ""
-            if (found := re.search(r" (\d+(ms|[smhd]))$", hint)) and found[1] != ctx.params.get("queue"):
-                raise click.UsageError(f"Got an unexpected argument ({found[1]})")
+            if (match := re.search(r" (\d+(ms|[smhd]))$", hint)) and match[1] != ctx.params.get("queue"):
+                raise click.UsageError(f"Got an unexpected argument ({match[1]})")
         except click.UsageError as error:
             if not (hint := _hint_for_wait(self.params, args)):
                 raise
             raise click.UsageError(f"{error.format_message().rstrip('.')}. {hint}", ctx) from error
+
         check_order(self, ctx)
-        for warning in () if ctx.resilient_parsing else settle_repeats(ctx, words):
+        for warning in () if ctx.resilient_parsing else settle_repeats(ctx, argv):
             warn(warning, ctx.params["json"] or (ctx.obj or Options()).json)
-        return rest
+        return remaining_args
 
     def invoke(self, ctx: click.Context) -> Any:
         ctx.obj = _take(ctx, ctx.obj or Options())
@@ -338,27 +344,27 @@ class Command(click.Command):
             raise corrected(error, ctx) from error
 
 
-def _hint_for_wait(params: Sequence[click.Parameter], words: Sequence[str]) -> str:
+def _hint_for_wait(params: Sequence[click.Parameter], argv: Sequence[str]) -> str:
     """Return the remedy if --wait has the form of another command: it is a flag for some, and a duration for others."""
-    option = next((it for it in params if isinstance(it, click.Option) and "--wait" in it.opts), None)
-    found = re.search(r"--wait(?![\w-])(?:[ =](\d[\w.]*)(?!\S))?", " ".join(words).partition(" -- ")[0])
-    if option is None or found is None or option.is_flag != bool(found[1]):
+    option = next((param for param in params if isinstance(param, click.Option) and "--wait" in param.opts), None)
+    match = re.search(r"--wait(?![\w-])(?:[ =](\d[\w.]*)(?!\S))?", " ".join(argv).partition(" -- ")[0])
+    if option is None or match is None or option.is_flag != bool(match[1]):
         return ""
     if option.is_flag:
-        return f"Here, --wait takes no duration: write --wait --timeout {found[1]}"
+        return f"Here, --wait takes no duration: write --wait --timeout {match[1]}"
     return "Here, --wait needs a duration, as in --wait 1m"
 
 
 def _in_options(error: InvalidArgument, params: Sequence[click.Parameter]) -> InvalidArgument:
     """Replace Python parameter names in an error with option names, such as `retry_delay` with `--retry-delay`."""
-    options = {each.name: max(each.opts, key=len) for each in params if isinstance(each, click.Option)}
+    options = {param.name: max(param.opts, key=len) for param in params if isinstance(param, click.Option)}
 
-    def written(found: re.Match[str]) -> str:
+    def replace_name(match: re.Match[str]) -> str:
         # A name such as `limit` is also an English word, so replace it only before "is", "are" or "and".
-        name, verb = found.groups()
-        return options[name] + verb if name in options and ("_" in name or verb) else found[0]
+        name, verb = match.groups()
+        return options[name] + verb if name in options and ("_" in name or verb) else match[0]
 
-    return InvalidArgument(*(NAME.sub(written, text) for text in (error.message, error.hint)))
+    return InvalidArgument(*(NAME.sub(replace_name, text) for text in (error.message, error.hint)))
 
 
 class ReadCommand(Command):
@@ -418,7 +424,9 @@ def complete_names(kind: str | None) -> Callable[[click.Context, click.Parameter
             with connect(list(endpoint) if endpoint else None, retry_for=0.5) as client:
                 lists: dict[str, Callable[[], Sequence[Any]]]
                 lists = {"queue": client.list_queues, "topic": client.list_topics, "table": client.list_tables}
-                infos = [info for each in ((kind,) if kind else ("queue", "topic")) for info in lists[each]()]
+                infos = [
+                    info for listed_kind in ((kind,) if kind else ("queue", "topic")) for info in lists[listed_kind]()
+                ]
         except PenstockError:
             return []  # An error message would garble the line that the user is typing.
         return [info.name for info in infos if info.name.startswith(incomplete)]

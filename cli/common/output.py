@@ -58,8 +58,9 @@ def prepare() -> None:
     """
     for number, name in enumerate(("stdin", "stdout", "stderr")):
         if getattr(sys, name) is None:
-            opened = os.open(os.devnull, os.O_RDWR)
-            setattr(sys, name, os.fdopen(opened, "w" if number else "r"))
+            descriptor = os.open(os.devnull, os.O_RDWR)
+            setattr(sys, name, os.fdopen(descriptor, "w" if number else "r"))
+
     codecs.register_error(ESCAPES, _escaped)
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
@@ -77,13 +78,13 @@ def _escaped(error: UnicodeError) -> tuple[str, int]:
 def jsonable(value: Any) -> Any:
     """Convert `value` to JSON types. If that drops labels, warn once for each command."""
     warnings: set[str] = set()
-    found = json_values.jsonable(value, warnings)
+    converted = json_values.jsonable(value, warnings)
     for warning in warnings:
         context = click.get_current_context()
         if warning not in context.meta:
             context.meta[warning] = True
             warn(warning, context.obj.json)
-    return found
+    return converted
 
 
 def print_json(value: Any) -> None:
@@ -114,8 +115,8 @@ def print_body(body: bytes) -> None:
 
 def print_text(text: str, err: bool = False) -> None:
     """Print text without adding a newline. A terminal gets no control characters."""
-    shown = visible(text) if (sys.stderr if err else sys.stdout).isatty() else text
-    click.echo(shown, nl=False, err=err)
+    safe_text = visible(text) if (sys.stderr if err else sys.stdout).isatty() else text
+    click.echo(safe_text, nl=False, err=err)
 
 
 def note(line: str) -> None:
@@ -149,19 +150,19 @@ def showing_warnings(logger_name: str, as_json: bool) -> Iterator[None]:
 
 
 def rows(
-    items: Iterable[Row], columns: Sequence[str], as_json: bool, title: str = "", shown: Sequence[str] | None = None,
-    spare: Sequence[str] | None = None,
+    items: Iterable[Row], columns: Sequence[str], as_json: bool, title: str = "",
+    terminal_columns: Sequence[str] | None = None, spare: Sequence[str] | None = None,
 ) -> None:  # fmt: skip
     """Print items as a table on a terminal, as tab-separated lines without a header in a pipe, or as JSON lines.
 
-    `shown` selects the columns for a terminal if `columns` would be too wide. With `spare`, the table fits the
-    terminal: it omits empty columns and then the `spare` columns as far as necessary, and wraps long cells.
+    `terminal_columns` selects the columns for a terminal if `columns` would be too wide. With `spare`, the table fits
+    the terminal: it omits empty columns and then the `spare` columns as far as necessary, and wraps long cells.
     """
     if as_json:
         for item in items:
             print_json(item)
     elif sys.stdout.isatty():
-        _table(items, shown or columns, title, spare)
+        _table(items, terminal_columns or columns, title, spare)
     else:
         for item in items:
             print_line("\t".join(cell(item.get(column)) for column in columns))
@@ -169,11 +170,11 @@ def rows(
 
 def section(title: str, items: Iterable[Row], columns: Sequence[str], spare: Sequence[str] | None = None) -> None:
     """Print a titled table on a terminal, or lines prefixed with the title in a pipe. Print nothing without items."""
-    found = list(items)
-    if found and sys.stdout.isatty():
-        _table(found, columns, title, spare)
+    all_items = list(items)
+    if all_items and sys.stdout.isatty():
+        _table(all_items, columns, title, spare)
     else:
-        for item in found:
+        for item in all_items:
             print_line("\t".join((title, *(cell(item.get(column)) for column in columns))))
 
 
@@ -182,20 +183,22 @@ def one(item: Row, as_json: bool, wraps: bool = False) -> None:
     if as_json:
         print_json(item)
         return
+
     flat = dict(_flat(item))
     if sys.stdout.isatty():
         flat = {_title(key, flat): _for_people(key, value) for key, value in flat.items()}
     # Clean the keys too, because a header name can contain newlines.
     pairs = [(cell(key), value) for key, value in flat.items()]
     width = max((len(key) for key, _ in pairs), default=0) if sys.stdout.isatty() else 0
+
     for key, value in pairs:
         line = f"{key:<{width}}  {cell(value)}" if width else f"{key}\t{cell(value)}"
         if wraps and width:
             from shutil import get_terminal_size  # Imported late to keep startup fast.
             from textwrap import fill
 
-            room = max(get_terminal_size().columns, width + WRAPPED_MIN)
-            line = fill(visible(line), room, subsequent_indent=" " * (width + 2), break_on_hyphens=False)
+            line_width = max(get_terminal_size().columns, width + WRAPPED_MIN)
+            line = fill(visible(line), line_width, subsequent_indent=" " * (width + 2), break_on_hyphens=False)
         print_line(line)
 
 
@@ -221,9 +224,10 @@ def _for_people(name: str, value: Any) -> Any:
         return value
     if value >= FIRST_MOMENT_MS:
         return moment_text(int(value))
-    size = abs(value)
+
+    magnitude = abs(value)
     # Show a whole number of seconds exactly, because it is usually a configured value. Round other durations.
-    text = age_text(size / 1000) if size % 1000 else duration_text(int(size))
+    text = age_text(magnitude / 1000) if magnitude % 1000 else duration_text(int(magnitude))
     return f"-{text}" if value < 0 else text
 
 
@@ -256,7 +260,7 @@ def counted(items: Iterable[T], name: str) -> Iterator[Iterator[T]]:
     due_s = time.monotonic() + COUNT_S
     is_shown = False
 
-    def each() -> Iterator[T]:
+    def count_items() -> Iterator[T]:
         nonlocal due_s, is_shown
         for number, item in enumerate(items):
             if not number % COUNT_EACH and (now_s := time.monotonic()) >= due_s:
@@ -266,7 +270,7 @@ def counted(items: Iterable[T], name: str) -> Iterator[Iterator[T]]:
             yield item
 
     try:
-        yield each() if sys.stderr.isatty() else iter(items)
+        yield count_items() if sys.stderr.isatty() else iter(items)
     finally:
         if is_shown:
             click.echo(CLEAR_LINE, nl=False, err=True)
@@ -287,6 +291,7 @@ def _table(items: Iterable[Row], columns: Sequence[str], title: str, spare: Sequ
 
     console = Console()
     table = Table(title=title or None, title_justify="left", box=None, padding=(0, 2, 0, 0), pad_edge=False)
+
     cells: dict[str, list[Text]] = {column: [] for column in columns}
     for item in items:
         for column, texts in cells.items():
@@ -294,15 +299,20 @@ def _table(items: Iterable[Row], columns: Sequence[str], title: str, spare: Sequ
             texts.append(Text(f"{value:.6g}" if isinstance(value, float) else visible(cell(value))))
             if column != "text":  # That column holds explanations. Other columns are wide enough for an address.
                 texts[-1].truncate(max(CELL_MAX, console.width // 2), overflow="ellipsis")
-    widths = {name: max([len(_title(name, columns)), *(it.cell_len for it in texts)]) for name, texts in cells.items()}
+
+    widths = {
+        name: max([len(_title(name, columns)), *(text.cell_len for text in texts)]) for name, texts in cells.items()
+    }
     if spare is not None:
-        for name in (*(name for name, texts in cells.items() if {it.plain for it in texts} == {"-"}), *spare):
+        for name in (*(name for name, texts in cells.items() if {text.plain for text in texts} == {"-"}), *spare):
             if sum(min(width, WRAPPED_MIN) + 2 for width in widths.values()) - 2 > console.width:
                 widths.pop(name, None)
+
     for name in widths:  # The first column stays on one line, because people copy ids from it.
         table.add_column(_title(name, columns), no_wrap=spare is None or name == columns[0], overflow="fold")
     for row in zip(*(cells[name] for name in widths), strict=True):
         table.add_row(*row)
+
     # Without `spare`, a wide table keeps its width, and the terminal wraps its lines: no column is hidden.
     width = sum(widths.values()) + 2 * len(widths) if spare is None else 0
     options = console.options.update(width=max(console.width, width))

@@ -15,8 +15,8 @@ stdin_option = click.option(
 )
 
 
-def ask_password(question: str, from_stdin: bool, new: bool = False) -> str:
-    """Read a password from stdin or a prompt, which asks twice if `new`. Raise InvalidArgument if there is no input."""
+def ask_password(question: str, from_stdin: bool, is_new: bool = False) -> str:
+    """Read a password from stdin or a prompt, which asks twice if `is_new`. Raise InvalidArgument without input."""
     if from_stdin:
         password = next_line()
         if not password:
@@ -24,15 +24,17 @@ def ask_password(question: str, from_stdin: bool, new: bool = False) -> str:
         return password
     if not sys.stdin.isatty():
         raise InvalidArgument(f"{question} is missing", "run this at a terminal, or add --password-stdin")
-    typed: str = click.prompt(question, hide_input=True, confirmation_prompt=new, err=True)
+    typed: str = click.prompt(question, hide_input=True, confirmation_prompt=is_new, err=True)
     return typed
 
 
 def needs_present(options: Options, name: str) -> bool:
     """Return whether the current password is required, which is when a non-admin changes their own password."""
     with options.connect() as client:
-        me = client.whoami()
-        return me.user == name and not ("admin" in me.grants and "admin" in (me.scope or me.grants))
+        identity = client.whoami()
+        return identity.user == name and not (
+            "admin" in identity.grants and "admin" in (identity.scope or identity.grants)
+        )
 
 
 def change_own(options: Options, from_stdin: bool) -> tuple[str, tuple[str, ...]]:
@@ -42,7 +44,7 @@ def change_own(options: Options, from_stdin: bool) -> tuple[str, tuple[str, ...]
     if credentials is None or not credentials.token.user:
         raise InvalidArgument("you are not logged in as a user", "pass the user's name, or log in first")
     name = credentials.token.user
-    present = ask_password(f"Current password of {name}", from_stdin)
-    new = ask_password("New password", from_stdin, new=True)
-    patience_ms = round(options.patience * 1000)
-    return name, change_password(credentials.token.address, name, present, new, patience_ms)
+    current_password = ask_password(f"Current password of {name}", from_stdin)
+    new_password = ask_password("New password", from_stdin, new=True)
+    timeout_ms = round(options.patience * 1000)
+    return name, change_password(credentials.token.address, name, current_password, new_password, timeout_ms)

@@ -28,10 +28,10 @@ class OutOfOrder(click.UsageError):
         self.hint = hint
 
 
-def placed(command: click.Command, ctx: click.Context, words: Sequence[str]) -> list[str]:
-    """Return `words` with arguments that were written as options, such as --queue, moved to their positions."""
-    arguments = [each.name or "" for each in command.params if isinstance(each, click.Argument)]
-    options = {name: each for each in command.params if isinstance(each, click.Option) for name in each.opts}
+def placed(command: click.Command, ctx: click.Context, argv: Sequence[str]) -> list[str]:
+    """Return `argv` with arguments that were written as options, such as --queue, moved to their positions."""
+    arguments = [param.name or "" for param in command.params if isinstance(param, click.Argument)]
+    options = {name: param for param in command.params if isinstance(param, click.Option) for name in param.opts}
     positions = [("queue",), ("id",)] if arguments in (["id"], ["ids"]) else [_names(ctx, name) for name in arguments]
     flags = {
         f"--{name}": position
@@ -39,31 +39,36 @@ def placed(command: click.Command, ctx: click.Context, words: Sequence[str]) -> 
         for name in names
         if f"--{name}" not in options
     }
-    found: list[tuple[int, str]] = []
-    rest = list[str]()
-    left = iter(words)
-    for word in left:
+
+    moved: list[tuple[int, str]] = []
+    other_words = list[str]()
+    unread = iter(argv)
+    for word in unread:
         name, equals, value = word.partition("=")
-        if name in flags and (equals or (value := next(left, ""))):
-            found.append((flags[name], value))
+        if name in flags and (equals or (value := next(unread, ""))):
+            moved.append((flags[name], value))
             continue
-        rest.append(word)
+        other_words.append(word)
         if word == "--":
             break
         if word in options and not options[word].is_flag:
             # Skip the option's value, which may itself look like an option.
-            rest += [value for value in [next(left, None)] if value is not None]
-    rest += left
-    values = [value for _, value in sorted(found)]
+            other_words += [value for value in [next(unread, None)] if value is not None]
+    other_words += unread
+    values = [value for _, value in sorted(moved)]
+
     # A command that ignores unknown options may take `--queue` as a literal argument.
-    if ctx.ignore_unknown_options or not found:
-        return [*words]
+    if ctx.ignore_unknown_options or not moved:
+        return [*argv]
     # Otherwise `push --queue a --queue b` would send the message "b".
-    if all(each.nargs == 1 for each in command.params):
+    if all(param.nargs == 1 for param in command.params):
         for flag, position in flags.items():
-            if len(same := [value for place, value in found if place == position]) > 1 and not ctx.resilient_parsing:
-                raise click.UsageError(f"{flag[2:].upper()} takes one value, but got {shlex.join(same)}", ctx)
-    return [*values, *rest] if min(found)[0] == 0 else [*rest, *values]
+            if (
+                len(repeated := [value for moved_position, value in moved if moved_position == position]) > 1
+                and not ctx.resilient_parsing
+            ):
+                raise click.UsageError(f"{flag[2:].upper()} takes one value, but got {shlex.join(repeated)}", ctx)
+    return [*values, *other_words] if min(moved)[0] == 0 else [*other_words, *values]
 
 
 def _names(ctx: click.Context, argument: str) -> Iterator[str]:
@@ -77,14 +82,15 @@ def _names(ctx: click.Context, argument: str) -> Iterator[str]:
 
 def check_order(command: click.Command, ctx: click.Context) -> None:
     """Raise OutOfOrder if the queue name and the body or job arguments appear to be swapped."""
-    names = [each.name or "" for each in command.params if isinstance(each, click.Argument)]
+    names = [param.name or "" for param in command.params if isinstance(param, click.Argument)]
     is_queue = names[:1] == ["queue"] or command.name == "push"
     if not is_queue or len(names) != 2 or names[1] not in FREE:
         return
+
     first, second = (ctx.params.get(name) for name in names)
     if first and second and NAME_PATTERN.fullmatch(second) and not NAME_PATTERN.fullmatch(first):
-        right = f"`{ctx.command_path} {shlex.join([second, first])}`"
-        raise OutOfOrder(f"{first!r} is not a valid queue name", ctx, f"the queue comes first: {right}")
+        corrected_line = f"`{ctx.command_path} {shlex.join([second, first])}`"
+        raise OutOfOrder(f"{first!r} is not a valid queue name", ctx, f"the queue comes first: {corrected_line}")
 
 
 def option_hint(error: click.NoSuchOption) -> str:
@@ -93,16 +99,19 @@ def option_hint(error: click.NoSuchOption) -> str:
 
     if error.ctx is None:
         return ""
-    known = {name for each in error.ctx.command.params if isinstance(each, click.Option) for name in each.opts}
+
+    option_names = {
+        name for param in error.ctx.command.params if isinstance(param, click.Option) for name in param.opts
+    }
     if error.option_name in VERBOSE:
         return f"--json prints all details, and `{error.ctx.command_path} --help` explains the command"
-    if advice := translate_option(error.option_name, name_command(error.ctx), known):
+    if advice := translate_option(error.option_name, name_command(error.ctx), option_names):
         return f"{advice}; see {error.ctx.command_path} --help"
-    for name in (each.opts[0] for each in error.ctx.command.params if isinstance(each, click.Argument)):
+    for name in (param.opts[0] for param in error.ctx.command.params if isinstance(param, click.Argument)):
         if translate_option(error.option_name, name_command(error.ctx), [name]):
             form = " ".join([error.ctx.command_path, *usage(error.ctx.command)])
             return f"give {name.upper()} as an argument, without {error.option_name}: `{form}`"
-    if not error.possibilities and any(each.name == "arguments" for each in error.ctx.command.params):
+    if not error.possibilities and any(param.name == "arguments" for param in error.ctx.command.params):
         example = f'{{"{error.option_name.lstrip("-")}": 3}}'
         return f"give a task's arguments as JSON, such as '{example}', or see {error.ctx.command_path} --help"
     return ""
@@ -111,14 +120,15 @@ def option_hint(error: click.NoSuchOption) -> str:
 def arguments_hint(error: click.ClickException, context: click.Context) -> str:
     """Return a hint that shows the command's arguments if too few or too many were given, or ""."""
     path = context.command_path
-    known = {name for each in context.command.params for name in each.opts}
+    option_names = {name for param in context.command.params for name in param.opts}
     is_missing = isinstance(error, click.MissingParameter) and isinstance(error.param, click.Argument)
     # click raises a plain UsageError only for extra arguments.
     if not is_missing and type(error) is not click.UsageError:
         return ""
+
     # The command takes no arguments but has --tasks, so the user probably typed a module name, as in `penstock up
     # squares`.
-    if not (names := usage(context.command)) and "--tasks" in known:
+    if not (names := usage(context.command)) and "--tasks" in option_names:
         return f"name the module with the tasks: `{path} --tasks MODULE`"
     quotes = ", with JSON in single quotes" if not is_missing and {*"{}"} & {*error.format_message()} else ""
     return f"type `{' '.join([path, *names])}`{quotes}, or see {path} --help"

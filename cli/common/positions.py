@@ -44,6 +44,7 @@ def start_at(start: str, at: str | None) -> Start:
                 f"--at {at} cannot be used with --start {start}: leave it out, or use --start offset or --start time"
             )
         return WORDS[start]
+
     if at is None:
         raise click.BadParameter(f"--start {start} needs --at")
     if start == "time":

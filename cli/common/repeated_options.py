@@ -21,16 +21,17 @@ SETTINGS: Final = {
 INPUTS: Final = {"--array", "--from", "--id", "--node", "--result-queue", "--since", "--status", "--until"}
 
 
-def settle_repeats(ctx: click.Context, words: list[str]) -> list[str]:
-    """Join the values of --tasks in `ctx.params`, and return a warning for each input in `words` that loses a value."""
+def settle_repeats(ctx: click.Context, argv: list[str]) -> list[str]:
+    """Join the values of --tasks in `ctx.params`, and return a warning for each input in `argv` that loses a value."""
     params = [*map(copy, ctx.command.get_params(ctx))]
     inputs = [*filter(_is_single_input, params)]
     for option in inputs:
         option.multiple = True
-    given = click.Command(None, params=params, add_help_option=False).make_parser(ctx).parse_args(words)[0]
+    parsed = click.Command(None, params=params, add_help_option=False).make_parser(ctx).parse_args(argv)[0]
+
     warnings = []
     for option in inputs:
-        values = given.get(option.name or "", ())
+        values = parsed.get(option.name or "", ())
         if len({*values}) < 2:
             continue
         if option.name == "tasks":

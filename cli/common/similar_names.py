@@ -26,26 +26,30 @@ def corrected(error: NotFound, context: click.Context) -> NotFound:
 
     If `error` is not about a missing name, it is returned unchanged.
     """
-    if (found := parse_missing(error.message)) is None:
+    if (missing := parse_missing(error.message)) is None:
         return error
-    noun, name = found
+
+    noun, name = missing
     group = context.command_path.split()[1]
     kinds = KINDS.get(group, ["queue", "topic"]) if noun == QUEUE_OR_TOPIC else [noun]
     message = f"there is no {' or '.join(kinds)} {name!r}"
     hint = f"see {' and '.join(f'`penstock {kind} list`' for kind in kinds)}"
     if error.hint.startswith(SCOPE_WORDS):
         hint = f"{error.hint}; {hint}"
+
     try:
         names = _names(context, kinds)
     except PenstockError:
         return error
+
     # The user named the dead-letter queue of an existing queue. It is created only when a message dies.
     if name.removesuffix(DEAD_SUFFIX) in names:
         return NotFound(message, hint)
-    if right := _in_order(context, name, names):
-        return NotFound(message, f"did you mean `{right}`?")
+    if swapped_line := _in_order(context, name, names):
+        return NotFound(message, f"did you mean `{swapped_line}`?")
     if similar := get_close_matches(name, names, 1, SIMILAR):
         return NotFound(f"{message}; did you mean {similar[0]!r}?", hint)
+
     if group == "job":  # Suggest starting the pool, because a queue created by hand would have no workers.
         hint = f"start its pool, which creates it: `{_pool_of(name)}`; or {hint}"
     elif kinds[0] in CREATED:
@@ -55,8 +59,8 @@ def corrected(error: NotFound, context: click.Context) -> NotFound:
 
 def _in_order(context: click.Context, name: str, names: list[str]) -> str:
     """Return the command line with its first two arguments swapped if the second is an existing name, or ""."""
-    arguments = [each.name or "" for each in context.command.params if isinstance(each, click.Argument)]
-    values = [value for each in arguments if isinstance(value := context.params.get(each), str)]
+    arguments = [param.name or "" for param in context.command.params if isinstance(param, click.Argument)]
+    values = [value for argument in arguments if isinstance(value := context.params.get(argument), str)]
     if len(values) < 2 or values[0] != name or values[1] not in names:
         return ""
     return shlex.join([*context.command_path.split(), values[1], name, *values[2:]])
@@ -68,8 +72,8 @@ def _names(context: click.Context, kinds: list[str]) -> list[str]:
             "table": client.list_tables, "schedule": client.schedules.list,
             "user": client.users.list, "role": client.users.roles,
         }  # fmt: skip
-        if (listed := lists.get(kinds[0])) is not None:
-            return [each.name for each in listed()]
+        if (list_objects := lists.get(kinds[0])) is not None:
+            return [info.name for info in list_objects()]
         return [counts.name for counts in client.overview().queues.values() if counts.kind in kinds]
 
 

@@ -20,18 +20,22 @@ class TakenWord(NamedTuple):
 
 def list_options(ctx: click.Context) -> dict[str, click.Option]:
     """Return the options of a command by each of their spellings."""
-    return {name: it for it in ctx.command.get_params(ctx) if isinstance(it, click.Option) for name in it.opts}
+    return {
+        name: param for param in ctx.command.get_params(ctx) if isinstance(param, click.Option) for name in param.opts
+    }
 
 
-def find_taken_words(ctx: click.Context, words: Sequence[str]) -> Iterator[TakenWord]:
+def find_taken_words(ctx: click.Context, argv: Sequence[str]) -> Iterator[TakenWord]:
     """Yield the words that options take as their values."""
     options = list_options(ctx)
-    at = 0
-    while at + 1 < len(words) and words[at] != "--" and (ctx.allow_interspersed_args or words[at].startswith("-")):
-        if words[at] in options and not options[words[at]].is_flag:
-            yield TakenWord(words[at], words[at + 1], words[at + 2] if at + 2 < len(words) else "")
-            at += 1
-        at += 1
+    index = 0
+    while (
+        index + 1 < len(argv) and argv[index] != "--" and (ctx.allow_interspersed_args or argv[index].startswith("-"))
+    ):
+        if argv[index] in options and not options[argv[index]].is_flag:
+            yield TakenWord(argv[index], argv[index + 1], argv[index + 2] if index + 2 < len(argv) else "")
+            index += 1
+        index += 1
 
 
 def list_misread_options(ctx: click.Context) -> Iterator[str]:
@@ -47,9 +51,11 @@ def list_misread_options(ctx: click.Context) -> Iterator[str]:
         yield "--timeout does not stop a command that runs too long: use --time-limit for that"
 
 
-def refuse_swallowed_dry_run(ctx: click.Context, words: Sequence[str]) -> None:
+def refuse_swallowed_dry_run(ctx: click.Context, argv: Sequence[str]) -> None:
     """Raise UsageError if an option would take --dry-run as its value, because the command would then really run."""
     if DRY_RUN in list_options(ctx) and not ctx.resilient_parsing:
-        for taken in find_taken_words(ctx, words):
-            if taken.value == DRY_RUN:
-                raise click.UsageError(f"{taken.option} needs a value: write {taken.option} VALUE {DRY_RUN}", ctx)
+        for taken_word in find_taken_words(ctx, argv):
+            if taken_word.value == DRY_RUN:
+                raise click.UsageError(
+                    f"{taken_word.option} needs a value: write {taken_word.option} VALUE {DRY_RUN}", ctx
+                )

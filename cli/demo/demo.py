@@ -65,37 +65,45 @@ def forecast(options: Options, jobs: int, ranks: int, series: Path | None, plot:
     from ...compute.forecast.demo import MACRO
     from ...compute.forecast.demo import plot as draw
 
-    report, more = _run_with_failover(jobs, ranks, series) if failover else (_run_forecasts(jobs, ranks, series), {})
-    macro = _run_forecasts(jobs, ranks, MACRO) if series is None and not failover else None
+    report, failover_fields = (
+        _run_with_failover(jobs, ranks, series) if failover else (_run_forecasts(jobs, ranks, series), {})
+    )
+    macro_report = _run_forecasts(jobs, ranks, MACRO) if series is None and not failover else None
+
     if options.json:
-        output.print_json(report.to_dict() | (more if macro is None else {"us_macro": macro.to_dict()}))
+        output.print_json(
+            report.to_dict() | (failover_fields if macro_report is None else {"us_macro": macro_report.to_dict()})
+        )
     elif failover:
-        shares = ", ".join(f"rank {rank} computed {count:,}" for rank, count in enumerate(report.jobs_by_rank))
-        lost = f"{report.failed:,} failed" if report.failed else "none was lost"
-        output.print_line(f"MPI spread each batch over the ranks: {shares}.")
-        output.print_line(f"{report.done:,} of {jobs:,} jobs were done in {report.seconds:.1f} s, and {lost}.")
+        rank_shares = ", ".join(f"rank {rank} computed {count:,}" for rank, count in enumerate(report.jobs_by_rank))
+        failure_text = f"{report.failed:,} failed" if report.failed else "none was lost"
+        output.print_line(f"MPI spread each batch over the ranks: {rank_shares}.")
+        output.print_line(f"{report.done:,} of {jobs:,} jobs were done in {report.seconds:.1f} s, and {failure_text}.")
         output.print_line(f"NumPy has checked every result. The largest difference is {report.max_error:.1e}.")
     else:
         output.rows([output.jsonable(row) for row in report.rows], COLUMNS, as_json=False, title="first results")
         _summarize(report, "generated series" if series is None else f"series of {series}")
-        if macro is not None:
-            _summarize(macro, "real series of the US economy, 1959 to 2009 (FRED and Bureau of Labor Statistics)")
+        if macro_report is not None:
+            _summarize(
+                macro_report, "real series of the US economy, 1959 to 2009 (FRED and Bureau of Labor Statistics)"
+            )
+
     if plot is not None:
         draw(report, plot)
         output.note(f"the plot is in {plot}")
-    return OK if _is_right(report) and (macro is None or _is_right(macro)) else FAILED
+    return OK if _is_right(report) and (macro_report is None or _is_right(macro_report)) else FAILED
 
 
 def _run_forecasts(jobs: int, ranks: int, series: Path | None) -> DemoReport:
     from ...compute.forecast.demo import run_demo
 
     with PrivateDaemon() as daemon, output.progress() as bar:
-        line = bar.add_task("forecast", total=jobs)
+        bar_task = bar.add_task("forecast", total=jobs)
 
-        def show(done: int, failed: int, total: int) -> None:
-            bar.update(line, completed=done + failed, total=total)
+        def show_progress(done: int, failed: int, total: int) -> None:
+            bar.update(bar_task, completed=done + failed, total=total)
 
-        return run_demo(daemon.endpoint, jobs, ranks, series, show)
+        return run_demo(daemon.endpoint, jobs, ranks, series, show_progress)
 
 
 def _run_with_failover(jobs: int, ranks: int, series: Path | None) -> tuple[DemoReport, dict[str, Any]]:
@@ -160,6 +168,7 @@ def failover(options: Options, kills: int) -> int:
 
     with _live_table(options.json) as show:
         verdict, seconds = run(kills, show)
+
     if options.json:
         output.print_json(
             {
@@ -208,6 +217,7 @@ def _drill_table(drill: Drill, infos: dict[int, ClusterInfo | None]) -> Table:
         "node", "role", "term", "applied", "lag",
         title=f"{len(drill.kills_s)} of {drill.kills} kills, {elapsed_s:.0f} s: {drill.doing}",
     )  # fmt: skip
+
     primary = next((info for info in infos.values() if info is not None and info.role == "primary"), None)
     lags = {} if primary is None else {member.node: member.lag for member in primary.members}
     for node, info in infos.items():

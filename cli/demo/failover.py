@@ -60,16 +60,18 @@ def run(kills: int, show: Show | None) -> tuple[Verdict, float]:
         _create_queue(cluster)
         histories = cluster.folder / "producer.jsonl", cluster.folder / "consumer.jsonl"
         with _workers(cluster, *histories) as (producer, consumer, stop):
-            watch = _Watch(drill, [producer, consumer], show)
+            waiter = _Watch(drill, [producer, consumer], show)
             confirmed = _Confirmed(histories[0])
-            watch.wait(lambda: confirmed.count() > 0, "nothing was published")
+            waiter.wait(lambda: confirmed.count() > 0, "nothing was published")
             for _ in range(kills):
-                _kill_once(drill, watch, confirmed)
+                _kill_once(drill, waiter, confirmed)
+
             drill.doing = "draining"
             stop.set()
-            watch.wait(
+            waiter.wait(
                 lambda: not producer.is_alive() and not consumer.is_alive(), "the queue was not emptied", DRAIN_S
             )
+
         produced, consumed = map(read_history, histories)
         if produced[-1][0] != "end" or consumed[-1][0] != "end":
             raise Refused("the producer or the consumer failed: its history is incomplete")
@@ -77,19 +79,23 @@ def run(kills: int, show: Show | None) -> tuple[Verdict, float]:
         return judge(produced, consumed, drill.kills_s), times_s[-1] - times_s[0]
 
 
-def _kill_once(drill: Drill, watch: _Watch, confirmed: _Confirmed) -> None:
+def _kill_once(drill: Drill, waiter: _Watch, confirmed: _Confirmed) -> None:
     cluster = drill.cluster
     drill.doing = "load on all nodes"
-    flowing_s = monotonic()
-    watch.wait(lambda: monotonic() - flowing_s > FLOW_S, "the clock did not advance")
+    load_started_s = monotonic()
+    waiter.wait(lambda: monotonic() - load_started_s > FLOW_S, "the clock did not advance")
+
     primary = cluster.settle()
-    before = confirmed.count()
+    confirmed_before = confirmed.count()
     drill.killed = primary
     drill.doing = f"node {primary} was killed"
     drill.kills_s.append(monotonic())
     cluster.nodes[primary].kill()
     # Wait for more than ten new confirmations, because a few may have been sent just before the kill.
-    watch.wait(lambda: confirmed.count() > before + 10, "nothing was published after the kill of the primary")
+    waiter.wait(
+        lambda: confirmed.count() > confirmed_before + 10, "nothing was published after the kill of the primary"
+    )
+
     drill.doing = f"node {primary} starts again"
     cluster.nodes[primary].start()
     drill.killed = None
@@ -105,14 +111,14 @@ def _create_queue(cluster: PrivateCluster) -> None:
 
 @contextmanager
 def _workers(
-    cluster: PrivateCluster, produced: Path, consumed: Path
+    cluster: PrivateCluster, producer_history: Path, consumer_history: Path
 ) -> Iterator[tuple[SpawnProcess, SpawnProcess, Event]]:
     """Run the producer and the consumer; kill them at the end if they still run."""
     stop = _CONTEXT.Event()
-    produced.touch()
+    producer_history.touch()
     workers = [
         _CONTEXT.Process(target=function, args=(cluster.endpoints, path, stop, os.getpid()), daemon=True)
-        for function, path in ((work.produce, produced), (work.consume, consumed))
+        for function, path in ((work.produce, producer_history), (work.consume, consumer_history))
     ]
     for worker in workers:
         worker.start()
@@ -133,19 +139,19 @@ class _Watch:
         self._show = show
         self._shown_s = 0.0
 
-    def wait(self, condition: Callable[[], Any], what: str, patience_s: float = RECOVER_S) -> None:
+    def wait(self, condition: Callable[[], Any], failure_message: str, timeout_s: float = RECOVER_S) -> None:
         """Wait until `condition` returns true.
 
-        Raise Timeout after `patience_s`, or Refused if the producer or the consumer fails.
+        Raise Timeout after `timeout_s`, or Refused if the producer or the consumer fails.
         """
 
-        def looking() -> bool:
+        def poll() -> bool:
             if any(worker.exitcode for worker in self._workers):
                 raise Refused("the producer or the consumer failed", "its error is printed above")
             self._look()
             return bool(condition())
 
-        wait_until(looking, what, patience_s)
+        wait_until(poll, failure_message, timeout_s)
 
     def _look(self) -> None:
         if self._show is not None and monotonic() - self._shown_s > SHOW_S:

@@ -55,38 +55,40 @@ def judge(produced: Iterable[Event], consumed: Iterable[Event], kills_s: Sequenc
     The queue must have been empty at the end of the run.
     """
     offsets, confirmed_s = _confirmed(produced)
-    deliveries, asked, acked_s = _consumed(consumed)
-    lost = sum(1 for number in offsets if number not in asked)
+    deliveries, ack_requested, acked_s = _consumed(consumed)
+    lost = sum(1 for number in offsets if number not in ack_requested)
     return Verdict(
         gaps_s=gaps(confirmed_s, kills_s),
         acknowledged=len(offsets),
         completed=len(acked_s),
         lost=lost,
         duplicates=sum(
-            1 for number, seen in deliveries.items() if _duplicated(seen, offsets.get(number), acked_s.get(number))
+            1
+            for number, message_deliveries in deliveries.items()
+            if _duplicated(message_deliveries, offsets.get(number), acked_s.get(number))
         ),
     )
 
 
 def gaps(confirmed_s: Sequence[float], kills_s: Sequence[float]) -> list[float]:
     """Return, for each kill of the primary, the longest pause between two confirmed publishes before the next kill."""
-    found = []
+    gaps_s = []
     for kill_s, next_s in pairwise([*kills_s, float("inf")]):
-        pauses = [b - a for a, b in pairwise(confirmed_s) if kill_s < b <= next_s]
+        pauses = [later_s - earlier_s for earlier_s, later_s in pairwise(confirmed_s) if kill_s < later_s <= next_s]
         if not pauses:
             raise ValueError("no publish was confirmed after a kill")
-        found.append(max(pauses))
-    return found
+        gaps_s.append(max(pauses))
+    return gaps_s
 
 
 def _confirmed(produced: Iterable[Event]) -> tuple[dict[int, int], list[float]]:
     """Return the offset of each confirmed message, and the times of all confirmations."""
     offsets: dict[int, int] = {}
     times_s: list[float] = []
-    for kind, at_s, *rest in produced:
+    for kind, at_s, *fields in produced:
         if kind == "confirmed":
-            first, count, offset = rest
-            offsets |= {first + at: offset + at for at in range(count)}
+            first, count, offset = fields
+            offsets |= {first + index: offset + index for index in range(count)}
             times_s.append(at_s)
     return offsets, times_s
 
@@ -100,22 +102,22 @@ def _consumed(
     at which each ack was confirmed.
     """
     deliveries: dict[int, list[tuple[float, int]]] = defaultdict(list)
-    asked: set[int] = set()
+    ack_requested: set[int] = set()
     acked_s: dict[int, float] = {}
-    for kind, at_s, *rest in consumed:
+    for kind, at_s, *fields in consumed:
         if kind == "delivered":
-            for number, offset, _ in rest[0]:
+            for number, offset, _ in fields[0]:
                 deliveries[number].append((at_s, offset))
         elif kind == "asked":
-            asked.update(rest[0])
+            ack_requested.update(fields[0])
         elif kind == "denied":
-            asked.difference_update(rest[0])
+            ack_requested.difference_update(fields[0])
         elif kind == "acked":
-            acked_s |= dict.fromkeys(rest[0], at_s)
-    return deliveries, asked, acked_s
+            acked_s |= dict.fromkeys(fields[0], at_s)
+    return deliveries, ack_requested, acked_s
 
 
-def _duplicated(seen: list[tuple[float, int]], offset: int | None, acked_s: float | None) -> bool:
+def _duplicated(deliveries: list[tuple[float, int]], offset: int | None, acked_s: float | None) -> bool:
     """Return whether a message was delivered after its ack was confirmed, or was stored at two offsets."""
-    offsets = {stored_at for _, stored_at in seen} | (set() if offset is None else {offset})
-    return len(offsets) > 1 or (acked_s is not None and any(at_s > acked_s for at_s, _ in seen))
+    offsets = {stored_at for _, stored_at in deliveries} | (set() if offset is None else {offset})
+    return len(offsets) > 1 or (acked_s is not None and any(at_s > acked_s for at_s, _ in deliveries))

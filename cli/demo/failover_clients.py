@@ -37,33 +37,33 @@ class History:
         os.write(self._file, json.dumps([kind, time.monotonic(), *numbers]).encode() + b"\n")
 
 
-def produce(endpoints: list[str], path: Path, stop: Event, parent: int) -> None:
+def produce(endpoints: list[str], path: Path, stop: Event, parent_pid: int) -> None:
     """Publish numbered messages in small batches, and wait for the confirmation of each batch, until `stop` is set.
 
     Records ["sent", at, first, count], then ["confirmed", at, first, count, offset].
     """
-    end_with_parent(parent)
+    end_with_parent(parent_pid)
     history = History(path)
     first = 0
     client = connect(endpoints, retry_for=PATIENCE, name="failover producer")
     with client, client.producer(QUEUE) as producer:
         while not stop.is_set():
             history.add("sent", first, BATCH)
-            offset = producer.send_many([_body(first + at) for at in range(BATCH)]).wait()
+            offset = producer.send_many([_body(first + index) for index in range(BATCH)]).wait()
             history.add("confirmed", first, BATCH, offset)
             first += BATCH
             time.sleep(PACE_S)
     history.add("end")
 
 
-def consume(endpoints: list[str], path: Path, stop: Event, parent: int) -> None:
+def consume(endpoints: list[str], path: Path, stop: Event, parent_pid: int) -> None:
     """Receive and ack messages until `stop` is set and the queue is empty.
 
     Records ["delivered", at, [[number, offset, attempt], ...]], then ["asked", at, numbers] when the acks are sent, and
     then their outcome ["acked" | "denied" | "unclear", at, numbers]. "denied": the acks had no effect. "unclear": some
     of them may have had an effect.
     """
-    end_with_parent(parent)
+    end_with_parent(parent_pid)
     history = History(path)
     client = connect(endpoints, retry_for=PATIENCE, name="failover consumer")
     with client, client.consumer(QUEUE, prefetch=RECEIVE) as consumer:
@@ -78,9 +78,10 @@ def consume(endpoints: list[str], path: Path, stop: Event, parent: int) -> None:
 
 def _ack(consumer: Consumer, messages: list[Message], history: History) -> None:
     numbers = [_number(message.body) for message in messages]
-    seen = [(number, it.offset, it.attempt) for number, it in zip(numbers, messages, strict=True)]
-    history.add("delivered", seen)
+    deliveries = [(number, message.offset, message.attempt) for number, message in zip(numbers, messages, strict=True)]
+    history.add("delivered", deliveries)
     history.add("asked", numbers)
+
     try:
         consumer.ack_many(messages).wait()
     except LeaseLost:

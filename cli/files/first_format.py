@@ -20,7 +20,7 @@ def from_first_format(lines: Iterable[Line]) -> Iterator[Line]:
     """Convert the lines of a format 1 export to the current format. This holds all messages in memory."""
     creates: list[Line] = []
     groups: dict[str, list[Line]] = {}
-    others: list[Line] = []
+    other_lines: list[Line] = []
     messages: dict[str, list[tuple[int, Line]]] = {}
     for line in lines:
         match line.record:
@@ -32,18 +32,25 @@ def from_first_format(lines: Iterable[Line]) -> Iterator[Line]:
             case {"group": _, "topic": topic}:
                 groups.setdefault(topic, []).append(line)
             case _:
-                others.append(line)
+                other_lines.append(line)
+
     yield from creates
     for name in sorted(messages.keys() - {line.record["name"] for line in creates}):
         # Format 1 has no line that creates a dead-letter queue, so add one.
         yield _line({"create": QUEUE, "name": name, "options": {"max_failures": None}})
+
     for name in sorted(messages.keys() | groups):
-        some = sorted(messages.get(name, []), key=lambda message: message[0])
-        yield from (line for _, line in some)
-        ends = [0, *(offset + 1 for offset, _ in some[-1:]), *(line.record["next"] for line in groups.get(name, []))]
-        yield _line({"end_of": name, "next": max(ends)})
+        queue_messages = sorted(messages.get(name, []), key=lambda message: message[0])
+        yield from (line for _, line in queue_messages)
+        end_offsets = [
+            0,
+            *(offset + 1 for offset, _ in queue_messages[-1:]),
+            *(line.record["next"] for line in groups.get(name, [])),
+        ]
+        yield _line({"end_of": name, "next": max(end_offsets)})
         yield from groups.get(name, [])
-    yield from others
+
+    yield from other_lines
 
 
 def _line(record: Record) -> Line:

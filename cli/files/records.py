@@ -75,11 +75,14 @@ class Importer:
         """
         if self._client._connection.session.revision < RESTORE_REVISION:
             raise InvalidArgument("some nodes of the cluster have version 0.1.0", "upgrade them, and then import")
-        who = self._client.whoami()
-        if who.user and not all(ADMIN in grants for grants in (who.grants, who.scope) if grants is not None):
+        identity = self._client.whoami()
+        if identity.user and not all(
+            ADMIN in grants for grants in (identity.grants, identity.scope) if grants is not None
+        ):
             # Only admins may import. Check that now, before anything is created.
-            hint = who._explain_denial(ADMIN, EVERYTHING, "ask an admin to run the import")
-            raise PermissionDenied(f"{who.user} may not import", hint)
+            hint = identity._explain_denial(ADMIN, EVERYTHING, "ask an admin to run the import")
+            raise PermissionDenied(f"{identity.user} may not import", hint)
+
         try:
             self._import(self._lines(self._counted(lines)))
         except PenstockError:
@@ -89,11 +92,13 @@ class Importer:
                 f"a field is missing or invalid at or before line {self._lines_read}: {type(error).__name__}: {error}",
                 "delete what was created, and repeat the export",
             ) from error
+
         for name, record in self._queues.items():  # These results stay only for their children, which exist by now.
             for first, count in record.get("forgotten", ()):
-                for at in range(first, first + count, CANCEL_MAX):
+                for offset in range(first, first + count, CANCEL_MAX):
                     self._change(
-                        "job_forget", {"queue": name, "offset": at, "count": min(CANCEL_MAX, first + count - at)}
+                        "job_forget",
+                        {"queue": name, "offset": offset, "count": min(CANCEL_MAX, first + count - offset)},
                     )
         for name in self._to_resume:
             self._change("resume", {"name": name})
@@ -106,28 +111,28 @@ class Importer:
             yield line
 
     def _import(self, lines: Iterator[Line]) -> None:
-        for kind, some in groupby(lines, _kind):
+        for kind, run in groupby(lines, _kind):
             match kind:
                 case "create":
-                    self._create([line.record for line in some])
+                    self._create([line.record for line in run])
                 case "table":
-                    for table, rows in groupby(some, lambda line: line.record["table"]):
+                    for table, rows in groupby(run, lambda line: line.record["table"]):
                         for part in parts(rows, lambda line: line.length, RESTORED_MAX):
                             self._write(table, [line.record for line in part])
                 case "part":
-                    for line in some:
+                    for line in run:
                         self._add_part(line.record)
                 case "once":
-                    for part in parts(some, lambda line: line.length, RESTORED_MAX):
+                    for part in parts(run, lambda line: line.length, RESTORED_MAX):
                         self._keep_answers([line.record for line in part])
                 case "schedule":
-                    for line in some:
+                    for line in run:
                         self._add_schedule(line.record)
                 case "task" | "watch" | "notice" | "pool":
-                    for line in some:
+                    for line in run:
                         self._add_other(line.record)
                 case _:
-                    for args, payload, counts in requests(some):
+                    for args, payload, counts in requests(run):
                         if not args["first"] and INCARNATION in self._queues.get(args["queue"], ()):
                             args[INCARNATION] = self._queues[args["queue"]][INCARNATION]
                         self._change("restore", args, payload)
@@ -138,13 +143,13 @@ class Importer:
 
         Return the body of the reply.
         """
-        answer = self._client._run(_request(op, {**args, "once": self._full(id or self._next_id())}, payload))
-        if op == "restore" and answer.get("differs"):
+        reply = self._client._run(_request(op, {**args, "once": self._full(id or self._next_id())}, payload))
+        if op == "restore" and reply.get("differs"):
             raise InvalidArgument(
                 "the input differs from the interrupted import, or that import used another version of Penstock",
                 "repeat it with the same file and version, or delete what was created",
             )
-        return answer
+        return reply
 
     def _next_id(self) -> str:
         self._number += 1
@@ -159,45 +164,48 @@ class Importer:
 
     def _lines(self, lines: Iterator[str]) -> Iterator[Line]:
         """Validate the export's header line, and return the lines between the header and the end marker."""
-        first = next(lines, "")
-        header = _parsed(first)
+        header_line = next(lines, "")
+        header = _parsed(header_line)
         if "penstock" not in header or header.get("format") not in FORMATS:
             raise InvalidArgument(
-                f"the input begins with {shown(first.strip())}",
+                f"the input begins with {shown(header_line.strip())}",
                 "pass the output of `penstock export` from this version",
             )
-        self._id = sha256(f"{self._users}{first.rstrip()}\n".encode()).hexdigest()[:16]
+
+        self._id = sha256(f"{self._users}{header_line.rstrip()}\n".encode()).hexdigest()[:16]
         if self._is_made("end"):
             raise AlreadyExists("this file was imported already: nothing was imported", "import into an empty cluster")
-        if left := header.get("left_behind"):
-            self._warn(f"the export lacks {'; '.join(left)}")
-        rest = _until_end(lines) if self._is_current else self._for_older(_until_end(lines))
+        if left_behind := header.get("left_behind"):
+            self._warn(f"the export lacks {'; '.join(left_behind)}")
+
+        body_lines = _until_end(lines) if self._is_current else self._for_older(_until_end(lines))
         if self._client._connection.session.revision < INCARNATIONS_REVISION:
-            rest = map(without_incarnations, rest)
-        return from_first_format(rest) if header["format"] == 1 else rest
+            body_lines = map(without_incarnations, body_lines)
+        return from_first_format(body_lines) if header["format"] == 1 else body_lines
 
     def _for_older(self, lines: Iterator[Line]) -> Iterator[Line]:
         """Leave out what a broker before 0.5.0 cannot import."""
         for record, length in lines:
-            newer = {"runs", "holders", "saved_ms", "parents", *["headers"] * ("ended" in record)}
-            newer |= {"kept", "text", "base64"} if "kept" in record else set()
+            newer_fields = {"runs", "holders", "saved_ms", "parents", *["headers"] * ("ended" in record)}
+            newer_fields |= {"kept", "text", "base64"} if "kept" in record else set()
             is_known = next(iter(record)) not in (*OTHERS, "acked")
-            if not is_known or newer & record.keys():
+            if not is_known or newer_fields & record.keys():
                 self._warn("a broker before 0.5.0 gets no notices, task options, or details of finished jobs")
             if is_known:
-                yield Line({name: value for name, value in record.items() if name not in newer}, length)
+                yield Line({name: value for name, value in record.items() if name not in newer_fields}, length)
 
     # -- names ---------------------------------------------------------------------------------------------------------
 
     def _create(self, records: list[Record]) -> None:
-        wanted = {
-            f"create/{at}": record
-            for at, record in enumerate(records)
+        records_by_id = {
+            f"create/{index}": record
+            for index, record in enumerate(records)
             if self._users or record["create"] not in (ROLE, USER)
         }
         self._check_valid(records)
-        self._check_free(wanted)
-        for id, record in wanted.items():
+        self._check_free(records_by_id)
+
+        for id, record in records_by_id.items():
             kind = record["create"]
             name = record["name"]
             if kind == SCHEDULE:
@@ -215,7 +223,7 @@ class Importer:
                 args = {"name": name, "kind": kind, "options": record["options"]}
                 if self._client._connection.session.revision >= PROTOCOLS[LONG_LIFE_PROTOCOL].revision:
                     args |= {"explicit": True} if record.get("explicit") else {}
-                elif any(record["options"].get(it, ()) == OPTIONS[it].default for it in RETRY_OPTIONS):
+                elif any(record["options"].get(option, ()) == OPTIONS[option].default for option in RETRY_OPTIONS):
                     self._warn("a broker before 0.6.0 lets tasks override a queue's option that is set to its default")
                 self._change("create", args, id=id)
                 if kind != TABLE:
@@ -234,9 +242,9 @@ class Importer:
                 "queue": queue,
                 **{name: array[name] for name in ("ended_ms", "max_dead") if name in array},
             }
-            for at in range(0, len(array["jobs"]), ARRAY_RANGES_MAX):
-                args["jobs"] = array["jobs"][at : at + ARRAY_RANGES_MAX]
-                args["array"] = self._change("job_keep", args, id=f"{id}/{number}/{at}")["array"]
+            for start in range(0, len(array["jobs"]), ARRAY_RANGES_MAX):
+                args["jobs"] = array["jobs"][start : start + ARRAY_RANGES_MAX]
+                args["array"] = self._change("job_keep", args, id=f"{id}/{number}/{start}")["array"]
 
     def _check_valid(self, records: list[Record]) -> None:
         """Raise InvalidArgument if the broker would refuse a name, an option, a role or a user."""
@@ -244,9 +252,12 @@ class Importer:
         has_users = self._users or self._client.whoami().kind is not None
         users = {user.name for user in client.users.list()} if has_users else set()
         roles = {role.name for role in client.users.roles()} if has_users else set()
-        roles |= {it["name"] for it in records if it["create"] == ROLE}
-        tables = {it.name for it in client.list_tables()} | {it["name"] for it in records if it["create"] == TABLE}
-        names = Counter((it["create"] in KINDS or it["create"], it["name"]) for it in records)
+        roles |= {entry["name"] for entry in records if entry["create"] == ROLE}
+        tables = {entry.name for entry in client.list_tables()} | {
+            entry["name"] for entry in records if entry["create"] == TABLE
+        }
+        names = Counter((entry["create"] in KINDS or entry["create"], entry["name"]) for entry in records)
+
         for record in records:
             kind = record["create"]
             name = record["name"]
@@ -263,29 +274,34 @@ class Importer:
                     _check_options(kind, record["options"], tables, has_users)
             except InvalidArgument as error:
                 raise InvalidArgument(f"{kind} {name}: {error.message}; nothing was imported", error.hint) from error
-        if not self._users and (absent := {it["name"] for it in records if it["create"] == USER} - users):
-            self._warn(f"without --users, the jobs and watches of {', '.join(sorted(absent))} belong to nobody")
+
+        if not self._users and (
+            missing_users := {entry["name"] for entry in records if entry["create"] == USER} - users
+        ):
+            self._warn(f"without --users, the jobs and watches of {', '.join(sorted(missing_users))} belong to nobody")
             self._warn("their `once` keys are not imported, so a repeated request submits its jobs again")
 
-    def _check_free(self, wanted: dict[str, Record]) -> None:
-        """Raise AlreadyExists if a name in `wanted` is taken by an object that this import did not create."""
+    def _check_free(self, records_by_id: dict[str, Record]) -> None:
+        """Raise AlreadyExists if a name in `records_by_id` is taken by an object that this import did not create."""
         client = self._client
         names = {info.name for infos in (client.list_queues(), client.list_topics()) for info in infos}
         names |= {info.name for info in client.list_tables()}
         schedules = {info.name for info in client.schedules.list()}
         roles = {role.name: {*role.grants} for role in client.users.roles()} if self._users else {}
+
         existing: list[str] = []
-        for id, record in wanted.items():
+        for id, record in records_by_id.items():
             kind = record["create"]
             name = record["name"]
             if kind == USER or (kind == ROLE and roles.get(name) in (None, {*record["grants"]})):
                 continue
             if name in (schedules if kind == SCHEDULE else roles if kind == ROLE else names) and not self._is_made(id):
                 existing.append(f"{kind} {name}")
+
         if existing:
-            more = f" and {len(existing) - 5} more" if existing[5:] else ""
+            overflow_note = f" and {len(existing) - 5} more" if existing[5:] else ""
             raise AlreadyExists(
-                f"the cluster has {', '.join(existing[:5])}{more} already: nothing was imported",
+                f"the cluster has {', '.join(existing[:5])}{overflow_note} already: nothing was imported",
                 "import into an empty cluster, or delete them first. To continue an interrupted import, use the same "
                 "file, user and options",
             )
@@ -311,9 +327,10 @@ class Importer:
             "code": record.get("code", False),
             "shared": "queues" in record,
         }
-        for at in range(0, len(part), step):
-            asked = {**args, "queue": queues[0], "start": record["start"] + at}
-            self._client._run(_request("value_put", asked, wire.pack_payload([part[at : at + step]])))
+
+        for start in range(0, len(part), step):
+            put_args = {**args, "queue": queues[0], "start": record["start"] + start}
+            self._client._run(_request("value_put", put_args, wire.pack_payload([part[start : start + step]])))
         if not record["start"]:
             for queue in queues[1:]:
                 self._client._run(_request("value_put", {**args, "queue": queue}, None))
@@ -355,6 +372,7 @@ class Importer:
         # A paused schedule gets no first due time, because it could fire before we pause it.
         if "next_ms" in record and not record["paused"]:
             args["first_ms"] = record["next_ms"]
+
         payload = wire.pack_payload([body_of(record)], [header] if header else None)
         self._change(
             "schedule_add", {"name": name, **args, **record["options"]}, payload, self._schedules.get(name, "")
@@ -364,10 +382,12 @@ class Importer:
         self._counts["schedules"] += 1
 
 
-def _check_options(kind: str, given: Record, tables: Collection[str], has_users: bool) -> None:
+def _check_options(kind: str, raw_options: Record, tables: Collection[str], has_users: bool) -> None:
     if kind not in KINDS:
         raise InvalidArgument("this kind of object is unknown", "repeat the export")
-    options = check_options({name: tuple(it) if type(it) is list else it for name, it in given.items()}, kind)
+    options = check_options(
+        {name: tuple(value) if type(value) is list else value for name, value in raw_options.items()}, kind
+    )
     if options.get("fair_by") == BY_USER and not has_users:
         raise InvalidArgument("fair_by is user, but this broker has no users", "set `auth = true` under [security]")
     if options.get("result_queue") in tables:
@@ -415,5 +435,5 @@ def _kind(line: Line) -> str:
 
 
 def _request(op: str, args: Record, payload: bytes | None) -> Steps[Record]:
-    answer: Request = yield Request(op, args, payload)
-    return answer.body
+    request: Request = yield Request(op, args, payload)
+    return request.body

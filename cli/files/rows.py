@@ -50,6 +50,7 @@ def export_rows(table: Table) -> None:
                 del rows[change.key]
             else:
                 rows[change.key] = change.row
+
     for key in sorted(rows):
         output.print_line(output.json_text(row_fields(key, rows[key].value, rows[key].expires)))
     output.print_line(json.dumps({END: len(rows)}))
@@ -87,34 +88,37 @@ def import_rows(
     """
     value_max = _value_max(client, name)
     rows: dict[str, FileRow] = {}
-    end: int | None = None
+    declared_count: int | None = None
     for number, line in enumerate(lines, 1):
         if not line.strip():
             continue
         row = parse_json(line, f"line {number}", EXAMPLE, VALUE_LEVELS + 1)
         if isinstance(row, dict) and row.keys() == {END} and type(row[END]) is int:
-            end = row[END]
+            declared_count = row[END]
         else:
             key, value, ttl = _row_of(row, number, value_max)
             rows[key] = value, ttl, len(line)
-    if end is None and replace:
+
+    if declared_count is None and replace:
         raise InvalidArgument(
             "the input has no end marker, so some rows may be missing: nothing was changed",
             f"repeat the export; if you wrote the file yourself, end it with the line {json.dumps({END: len(rows)})}",
         )
-    if end is not None and end != len(rows):
+    if declared_count is not None and declared_count != len(rows):
         raise InvalidArgument(
-            f"the input has {len(rows)} rows, but its end marker says {end}: nothing was changed", "repeat the export"
+            f"the input has {len(rows)} rows, but its end marker says {declared_count}: nothing was changed",
+            "repeat the export",
         )
-    written, before = write_rows(client, name, rows, once)
-    counts = {"written": written} | ({} if once is None else {"written_before": before})
+
+    written, repeated = write_rows(client, name, rows, once)
+    counts = {"written": written} | ({} if once is None else {"written_before": repeated})
     if replace:
-        others = [row.key for row in client.table(name).scan() if row.key not in rows]
-        for first in range(0, len(others), CHANGES_MAX):
+        stale_keys = [row.key for row in client.table(name).scan() if row.key not in rows]
+        for first in range(0, len(stale_keys), CHANGES_MAX):
             with client.transaction() as transaction:
-                for key in others[first : first + CHANGES_MAX]:
+                for key in stale_keys[first : first + CHANGES_MAX]:
                     transaction.delete(name, key)
-        counts["deleted"] = len(others)
+        counts["deleted"] = len(stale_keys)
     return counts
 
 
@@ -123,24 +127,25 @@ def write_rows(client: Client, name: str, rows: dict[str, FileRow], once: str | 
 
     If a batch is refused, the error's hint and its `stored` attribute give the number of rows written so far.
     """
-    written = before = 0
+    written = repeated = 0
     for batch in parts(rows, lambda key: rows[key][2], CHANGES_MAX):
-        live = [key for key in batch if (ttl := rows[key][1]) is None or ttl > 0]
+        live_keys = [key for key in batch if (ttl := rows[key][1]) is None or ttl > 0]
         try:
             with client.transaction(None if once is None else f"{once}/{_checksum(name, rows, batch)}") as transaction:
-                for key in live:
+                for key in live_keys:
                     value, ttl, _ = rows[key]
                     transaction.put(name, key, value, ttl=ttl)
         except PenstockError as error:
-            error.stored = written + before
-            again = f"{error.stored} of {len(rows)} rows are written: repeat the import when the cause is gone"
-            error.hint = "; ".join(filter(None, (error.hint, again if error.stored else "")))
+            error.stored = written + repeated
+            repeat_hint = f"{error.stored} of {len(rows)} rows are written: repeat the import when the cause is gone"
+            error.hint = "; ".join(filter(None, (error.hint, repeat_hint if error.stored else "")))
             raise
+
         if transaction.repeated:
-            before += len(live)
+            repeated += len(live_keys)
         else:
-            written += len(live)
-    return written, before
+            written += len(live_keys)
+    return written, repeated
 
 
 def _checksum(name: str, rows: dict[str, FileRow], keys: list[str]) -> str:
@@ -193,10 +198,10 @@ def parse_row(row: Any) -> tuple[str, Any, float | None]:
 
 def _seconds_until(expires: Any) -> float:
     moment = next_moment(expires, datetime.now(), "expires") if isinstance(expires, str) else expires
-    left_s = moment_ms(moment, "expires") / 1000 - time.time()
-    if left_s * 1000 > DELAY_MAX_MS:
+    remaining_s = moment_ms(moment, "expires") / 1000 - time.time()
+    if remaining_s * 1000 > DELAY_MAX_MS:
         raise InvalidArgument(f"expires is {shown(expires)}, which is too late", "omit it to keep the row forever")
-    return left_s
+    return remaining_s
 
 
 def parts(items: Iterable[T], size_of: Callable[[T], int], count_max: int) -> Iterator[list[T]]:

@@ -48,28 +48,30 @@ class Stored(NamedTuple):
 
 def requests(lines: Iterable[Line]) -> Iterator[Stored]:
     """Yield the `restore` requests for `lines`. Each request continues at the offset where the previous one ended."""
-    part = _Part("", 0)
+    builder = _Part("", 0)
     for line in lines:
         queue = _queue_of(line.record)
-        if queue != part.queue:
-            yield from part.take()
-            part = _Part(queue, 0)
-        elif part.is_full(line):
-            yield from part.take()
-        part.add(line)
+        if queue != builder.queue:
+            yield from builder.take()
+            builder = _Part(queue, 0)
+        elif builder.is_full(line):
+            yield from builder.take()
+        builder.add(line)
         if "end_of" in line.record:
-            yield from part.take()  # Start a new request, because groups must be restored after all messages.
-    yield from part.take()
+            yield from builder.take()  # Start a new request, because groups must be restored after all messages.
+    yield from builder.take()
 
 
 def without_incarnations(line: Line) -> Line:
     """Leave out which queues a line refers to, and which results are held. A broker before 0.6.0 knows neither."""
-    record = {name: it for name, it in line.record.items() if name not in (INCARNATION, INCARNATIONS, "forgotten")}
+    record = {
+        name: value for name, value in line.record.items() if name not in (INCARNATION, INCARNATIONS, "forgotten")
+    }
     record.get("kept", {}).pop(INCARNATIONS, None)
     if "once" in record:
-        answer = msgpack.unpackb(body_of(record))
-        answer[1].pop(INCARNATION, None)
-        record["base64"] = b64encode(msgpack.packb(answer)).decode()
+        reply = msgpack.unpackb(body_of(record))
+        reply[1].pop(INCARNATION, None)
+        record["base64"] = b64encode(msgpack.packb(reply)).decode()
     elif "ended" in record and (headers := headers_of(record)) and headers.get(OPTIONS):
         (headers[OPTIONS][0] or {}).pop(INCARNATIONS, None)
         record["headers"] = headers
@@ -115,9 +117,9 @@ class _Part:
     def take(self) -> Iterator[Stored]:
         """Yield the collected request, unless it is empty, and start a new one."""
         if any(self._rows.values()) or self._end > self._first:
-            bodies = [body for some in self._bodies.values() for body in some]
-            headers = [header for some in self._headers.values() for header in some]
-            rows = {name: some for name, some in self._rows.items() if some or name in LISTS}
+            bodies = [body for section_bodies in self._bodies.values() for body in section_bodies]
+            headers = [header for section_headers in self._headers.values() for header in section_headers]
+            rows = {name: section_rows for name, section_rows in self._rows.items() if section_rows or name in LISTS}
             args = {"queue": self.queue, "first": self._first, "end": self._end, **rows}
             yield Stored(args, wire.pack_payload(bodies, headers if any(headers) else None), self._counts)
         self._first = self._end
@@ -129,6 +131,7 @@ class _Part:
         self._bodies_bytes += size
         self._rows_bytes += line.length - size
         self._ranges += _ranges_of(record)
+
         kind = next(iter(record))
         self._counts[kind] = self._counts.get(kind, 0) + 1
         match kind:
@@ -169,14 +172,15 @@ class _Part:
     def _add_message(self, record: Record) -> None:
         offset = _offset(record)
         get = record.get
-        waits = bool(record.get("after"))
+        has_parents = bool(record.get("after"))
         shape = json.dumps(
             [
                 {name: value for name, value in record.items() if name not in OWN},
                 "id" in record,
-                record.get("due_ms") if waits else "due_ms" in record,
+                record.get("due_ms") if has_parents else "due_ms" in record,
             ]
         )
+
         self._add_body("messages", record)
         rows = self._rows["messages"]
         if not rows or shape != self._shape or offset != rows[-1][0] + rows[-1][1] or "added" in record:
@@ -188,13 +192,14 @@ class _Part:
                 ]
             )  # fmt: skip
             self._shape = shape
-            if kept := {name: record[key] for key, name in KEPT.items() if key in record}:
-                self._rows["kept"].append([offset, kept])
+            if stored_properties := {name: record[key] for key, name in KEPT.items() if key in record}:
+                self._rows["kept"].append([offset, stored_properties])
+
         row = rows[-1]
         row[1] += 1
         if "id" in record:
             row[-1].setdefault("ids", []).append(record["id"])
-        if "due_ms" in record and waits:
+        if "due_ms" in record and has_parents:
             row[-1]["due_ms"] = record["due_ms"]
         elif "due_ms" in record:
             row[-1].setdefault("due_ms", []).append(record["due_ms"])

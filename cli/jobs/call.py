@@ -47,11 +47,12 @@ def call(
       penstock job call forecast '{"assets": [0, 1, 2]}' --timeout 10s
     """
     value = parse_json(arguments, "ARGUMENTS")
-    chosen = given(values)
-    known = task_of(options, queue, tasks, task)
-    spec = spec_of(queue, task, known, chosen)
-    if known is not None:
-        known._prepare((), arguments_for(known, value))
+    job_options = given(values)
+    local_task = task_of(options, queue, tasks, task)
+    spec = spec_of(queue, task, local_task, job_options)
+    if local_task is not None:
+        local_task._prepare((), arguments_for(local_task, value))
+
     with options.connect() as client:
         with explain_if_idle(client, lambda: queued(client, queue, own=True), options):
             result = client._run(client._call(queue, value, spec, options.timeout, keep, spec.options))
@@ -70,21 +71,22 @@ def drain(options: Options, queue: str) -> int:
 
     The exit code is 1 if any job did not succeed, and 6 if --timeout expires first.
     """
-    code = OK
+    exit_code = OK
     with options.connect() as client:
         with explain_if_idle(client, lambda: queued(client, queue), options):
             outcomes = client.drain(queue, timeout=options.timeout)
         if not outcomes:
             note_reading_limit(client, queue, options.json)
+
         for outcome in outcomes:
             error = outcome.error
             if error is not None:
-                code = FAILED
+                exit_code = FAILED
             if options.json:
-                end = {"result": outcome.value} if error is None else {"error": error.message}
-                output.print_json({"id": outcome.id, "status": outcome.status, **end})
+                outcome_fields = {"result": outcome.value} if error is None else {"error": error.message}
+                output.print_json({"id": outcome.id, "status": outcome.status, **outcome_fields})
                 continue
             output.print_json(outcome.value)
             if error is not None:
                 output.note(f"error: {error.message}")
-    return code
+    return exit_code

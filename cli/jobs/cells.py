@@ -57,19 +57,20 @@ def kind_of(annotation: Any) -> str | None:
     if origin is typing.Annotated:
         return kind_of(arguments[0])
     if origin is typing.Literal:
-        return _common({kind_of(type(each)) for each in arguments if each is not None})
+        return _common({kind_of(type(value)) for value in arguments if value is not None})
     if origin in (typing.Union, types.UnionType):
-        return _common({kind_of(each) for each in arguments if each is not type(None)})
+        return _common({kind_of(member_type) for member_type in arguments if member_type is not type(None)})
+
     cls = origin or annotation
     if annotation in (Any, object, None) or not isinstance(cls, type):
         return None
     if issubclass(cls, Enum):
-        return _common({kind_of(type(each.value)) for each in cls})
+        return _common({kind_of(type(member.value)) for member in cls})
     if issubclass(cls, Decimal):
         return "decimal"
     if issubclass(cls, (PurePath, UUID)):
         return "str"
-    return next((each.__name__ for each in (bool, int, float, str, datetime, date) if issubclass(cls, each)), "json")
+    return next((base.__name__ for base in (bool, int, float, str, datetime, date) if issubclass(cls, base)), "json")
 
 
 def _common(kinds: set[str | None]) -> str | None:
@@ -83,26 +84,28 @@ def _common(kinds: set[str | None]) -> str | None:
 @lru_cache(maxsize=4096, typed=True)
 def _traits(text: str) -> tuple[str, ...]:
     """Describe what a filled cell could be. A trait that starts with a decimal separator holds only for it."""
-    stored = () if type(text) is Text else ("untyped",)
+    base_traits = () if type(text) is Text else ("untyped",)
     if text.isascii() and text.isdecimal() and text[0] != "0" and len(text) < LONG:
-        return (*stored, "number")
+        return (*base_traits, "number")
     if text == NA:
         return ("NA",)
     if text.lower() in FLAGS:
-        return (*stored, "flag")
+        return (*base_traits, "flag")
     if NOT_FINITE.fullmatch(text):
-        return (*stored, "not finite")
-    plain = {mark: found for mark in OTHER if (found := plain_number(text, mark)) is not None}
-    if not plain or not all(math.isfinite(float(each)) for each in plain.values()):
-        return (*stored, "word", *["gap"] * (text.lower() in GAPS), *["guarded"] * (unguarded(text) is not None))
+        return (*base_traits, "not finite")
+
+    numbers_by_mark = {mark: number for mark in OTHER if (number := plain_number(text, mark)) is not None}
+    if not numbers_by_mark or not all(math.isfinite(float(candidate)) for candidate in numbers_by_mark.values()):
+        return (*base_traits, "word", *["gap"] * (text.lower() in GAPS), *["guarded"] * (unguarded(text) is not None))
     if _is_code(text):
-        return (*stored, "code")
-    traits = [*stored, "number", f"mark {mark_in(text)}", *["comma"] * (COMMA in text)]
-    for mark, found in plain.items():
-        is_whole = found.lstrip("+-").isdecimal()
-        has_other_digits = found != text.replace("\u2212", "-") and (text.isascii() or not text.isdecimal())
+        return (*base_traits, "code")
+
+    traits = [*base_traits, "number", f"mark {mark_in(text)}", *["comma"] * (COMMA in text)]
+    for mark, number in numbers_by_mark.items():
+        is_whole = number.lstrip("+-").isdecimal()
+        has_other_digits = number != text.replace("\u2212", "-") and (text.isascii() or not text.isdecimal())
         traits += [mark + "fraction"] * (not is_whole) + [mark + "changed"] * has_other_digits
-        traits += [mark + "inexact"] * (not _gives_back(text, found, is_whole))
+        traits += [mark + "inexact"] * (not _gives_back(text, number, is_whole))
     return (*traits, *["long"] * (len(text) >= LONG and is_whole), *["version"] * bool(VERSION.fullmatch(text)))
 
 
@@ -110,12 +113,12 @@ def _is_code(text: str) -> bool:
     return CODE.fullmatch(text) is not None or (text.isdecimal() and int(text[: LONG + 2]) >= 2**64)
 
 
-def _gives_back(text: str, plain: str, is_whole: bool) -> bool:
+def _gives_back(text: str, number: str, is_whole: bool) -> bool:
     """Return whether printing a number gives the digits that were typed."""
     if type(text) is Number or is_whole:
-        return type(text) is Number or str(int(plain)) == plain
-    printed = repr(float(plain))
-    return not text.endswith("%") and plain in (printed, format(Decimal(printed), "f"))
+        return type(text) is Number or str(int(number)) == number
+    printed = repr(float(number))
+    return not text.endswith("%") and number in (printed, format(Decimal(printed), "f"))
 
 
 class Cells:
@@ -127,113 +130,144 @@ class Cells:
     """
 
     def __init__(
-        self, table: TableFile, places: Sequence[int], declared: Mapping[str, str | None], mark: str | None
+        self, table: TableFile, columns: Sequence[int], declared: Mapping[str, str | None], mark: str | None
     ) -> None:
         self._table, self.notes = table, list[str]()
-        self._first: dict[int, dict[str, Cell]] = {place: {} for place in places}  # The first cell with each trait.
-        wanted = {place: declared.get(table.header.cells[place]) for place in places}
-        self._survey([place for place in places if wanted[place] != "json"])
+        self._first: dict[int, dict[str, Cell]] = {column: {} for column in columns}  # The first cell with each trait.
+        declared_kinds = {column: declared.get(table.header.cells[column]) for column in columns}
+        self._survey([column for column in columns if declared_kinds[column] != "json"])
+
         self._kinds = {
-            place: self._inferred(place, kind) if kind in (None, LABEL, WORD) else str(kind)
-            for place, kind in wanted.items()
+            column: self._inferred(column, kind) if kind in (None, LABEL, WORD) else str(kind)
+            for column, kind in declared_kinds.items()
         }
-        numeric = [place for place, kind in self._kinds.items() if kind in ("int", "float", "decimal", NUMBER, ANY)]
-        marked = (cell for at in numeric for trait, cell in self._first[at].items() if trait.startswith("mark"))
+        numeric_columns = [
+            column for column, kind in self._kinds.items() if kind in ("int", "float", "decimal", NUMBER, ANY)
+        ]
+        cells_with_mark = (
+            cell
+            for column_index in numeric_columns
+            for trait, cell in self._first[column_index].items()
+            if trait.startswith("mark")
+        )
         self.mark = mark or table.decimal_mark(
-            marked,
+            cells_with_mark,
             "name the decimal separator: --decimal , or --decimal ., or keep a column as typed with --type COLUMN=str",
         )
-        self._as_typed = {at for at in numeric if wanted[at] in (LABEL, WORD) and self._has(at, "inexact")}
-        for place in numeric:
-            if wanted[place] == LABEL and place in self._as_typed:
-                self._kinds[place] = "str"
-            elif self._kinds[place] == NUMBER and wanted[place] is None:
-                self._kinds[place] = REAL if self._has(place, "fraction") or self._has(place, "not finite") else "int"
-                self._note_doubts(place)
-        changed = [cell for at in numeric if self._kinds[at] != "str" and (cell := self._has(at, "changed"))]
-        if changed := [it for it in changed if not (mark and it[2].count(mark) == 1) and not (
-            wanted[it[1]] == WORD and it[2].endswith("%")
+
+        self._as_typed = {
+            column_index
+            for column_index in numeric_columns
+            if declared_kinds[column_index] in (LABEL, WORD) and self._has(column_index, "inexact")
+        }
+        for column in numeric_columns:
+            if declared_kinds[column] == LABEL and column in self._as_typed:
+                self._kinds[column] = "str"
+            elif self._kinds[column] == NUMBER and declared_kinds[column] is None:
+                self._kinds[column] = (
+                    REAL if self._has(column, "fraction") or self._has(column, "not finite") else "int"
+                )
+                self._note_doubts(column)
+
+        changed = [
+            cell
+            for column_index in numeric_columns
+            if self._kinds[column_index] != "str" and (cell := self._has(column_index, "changed"))
+        ]
+        if changed := [entry for entry in changed if not (mark and entry[2].count(mark) == 1) and not (
+            declared_kinds[entry[1]] == WORD and entry[2].endswith("%")
         )]:  # fmt: skip
             readings = (
-                f"{shown(text)} as {plain_number(text, self.mark)} in {table.header.cells[at]!r}"
-                for _, at, text in changed
+                f"{shown(text)} as {plain_number(text, self.mark)} in {table.header.cells[column_index]!r}"
+                for _, column_index, text in changed
             )
             self.notes.append(f"reading {', '.join(readings)}; {self._keeps(changed[0][1])}")
 
-    def _survey(self, places: Sequence[int]) -> None:
-        columns = [(place, self._first[place], set[tuple[str, ...]]()) for place in places]
-        for number, cells in self._table.lines:
-            for place, first, seen in columns:
-                if (text := cells[place]) and (traits := _traits(text) if len(text) < WIDE else PROSE) not in seen:
-                    seen.add(traits)
+    def _survey(self, columns: Sequence[int]) -> None:
+        column_states = [(column, self._first[column], set[tuple[str, ...]]()) for column in columns]
+        for line, cells in self._table.lines:
+            for column, first_cells, seen_traits in column_states:
+                if (text := cells[column]) and (
+                    traits := _traits(text) if len(text) < WIDE else PROSE
+                ) not in seen_traits:
+                    seen_traits.add(traits)
                     for trait in traits:
-                        first.setdefault(trait, (number, place, text))
+                        first_cells.setdefault(trait, (line, column, text))
 
-    def _has(self, place: int, trait: str) -> Cell | None:
-        return self._first[place].get(trait) or self._first[place].get(self.mark + trait)
+    def _has(self, column: int, trait: str) -> Cell | None:
+        return self._first[column].get(trait) or self._first[column].get(self.mark + trait)
 
-    def _keeps(self, place: int) -> str:
-        return f"--type {_word(self._table.header.cells[place] + '=str')} keeps the text"
+    def _keeps(self, column: int) -> str:
+        return f"--type {_word(self._table.header.cells[column] + '=str')} keeps the text"
 
     def _note(self, cell: Cell, text: str) -> None:
         self.notes.append(f"{self._table.where(*cell[:2])} has {shown(cell[2])}, {text}")
 
-    def _note_doubts(self, place: int) -> None:
+    def _note_doubts(self, column: int) -> None:
         for trait in ("version", "long"):
-            if cell := self._has(place, trait):
-                self._note(cell, f"which is read as the number {self.value(*cell)}; {self._keeps(place)}")
+            if cell := self._has(column, trait):
+                self._note(cell, f"which is read as the number {self.value(*cell)}; {self._keeps(column)}")
 
-    def _inferred(self, place: int, role: str | None) -> str:
-        first = self._first[place]
-        number = first.get("number")
-        flag = first.get("flag")
-        word = first.get("word") or flag
-        if "guarded" in first:
-            self._note(first["guarded"], "which keeps its apostrophe")
-        if role is None and first.keys() == {"NA"}:
-            self._note(first["NA"], "which is passed as a string, because the column has nothing else")
-        if flag and not first.keys() & {"number", "word", "code", "not finite"}:
+    def _inferred(self, column: int, role: str | None) -> str:
+        first_cells = self._first[column]
+        number_cell = first_cells.get("number")
+        flag_cell = first_cells.get("flag")
+        word_cell = first_cells.get("word") or flag_cell
+
+        if "guarded" in first_cells:
+            self._note(first_cells["guarded"], "which keeps its apostrophe")
+        if role is None and first_cells.keys() == {"NA"}:
+            self._note(first_cells["NA"], "which is passed as a string, because the column has nothing else")
+
+        if flag_cell and not first_cells.keys() & {"number", "word", "code", "not finite"}:
             return "bool"
-        if "untyped" not in first or "code" in first:
+        if "untyped" not in first_cells or "code" in first_cells:
             return "str"
-        odd = word and number and (role is None or (role == WORD and "comma" in first)) and (word, number)
-        if role is None and flag and (gap := first.get("gap") or first.get("not finite")):
-            odd = gap, flag
-        if odd:
-            raise InvalidArgument(
-                f"{self._table.where(odd[0][0], place)} has {shown(odd[0][2])}, but line {odd[1][0]} has "
-                f"{shown(odd[1][2])}",
-                "correct the cell or empty it, pass the column as strings with "
-                f"--type {_word(self._table.header.cells[place] + '=str')}, or name the header with --header-line",
-            )
-        if role is None and flag:
-            self._note(flag, "which is passed as a string, because the column has other words too")
-        return "str" if word else NUMBER
 
-    def value(self, line: int, place: int, text: str) -> Any:
+        conflict = (
+            word_cell
+            and number_cell
+            and (role is None or (role == WORD and "comma" in first_cells))
+            and (word_cell, number_cell)
+        )
+        if role is None and flag_cell and (gap_cell := first_cells.get("gap") or first_cells.get("not finite")):
+            conflict = gap_cell, flag_cell
+        if conflict:
+            raise InvalidArgument(
+                f"{self._table.where(conflict[0][0], column)} has {shown(conflict[0][2])}, "
+                f"but line {conflict[1][0]} has {shown(conflict[1][2])}",
+                "correct the cell or empty it, pass the column as strings with "
+                f"--type {_word(self._table.header.cells[column] + '=str')}, or name the header with --header-line",
+            )
+
+        if role is None and flag_cell:
+            self._note(flag_cell, "which is passed as a string, because the column has other words too")
+        return "str" if word_cell else NUMBER
+
+    def value(self, line: int, column: int, text: str) -> Any:
         """Return the value of a cell, or MISSING."""
-        kind = self._kinds[place]
+        kind = self._kinds[column]
         if kind == "str":
             return (text.whole if type(text) is Padded else str(text)) or MISSING
         if not text or (text == NA and kind != ANY):
             return MISSING
-        if place in self._as_typed:
+        if column in self._as_typed:
             return str(text)
         if kind == "json":
-            return parse_json(text, self._table.where(line, place), 'write it as JSON, such as [1, 2] or {"a": 1}')
+            return parse_json(text, self._table.where(line, column), 'write it as JSON, such as [1, 2] or {"a": 1}')
         try:
             return self._converted(kind, text)
         except (ValueError, KeyError, ArithmeticError):
             raise InvalidArgument(
-                f"{self._table.where(line, place)}: the value is {shown(text)}",
+                f"{self._table.where(line, column)}: the value is {shown(text)}",
                 f"give {EXAMPLES.get(kind, 'a number')}, or leave the cell empty",
             ) from None
 
-    def word(self, place: int, text: str) -> str:
+    def word(self, column: int, text: str) -> str:
         """Return a cell as a word of a command. A number keeps its digits, but gets a decimal point."""
-        if self._kinds[place] == "str" and type(text) is Padded:
+        if self._kinds[column] == "str" and type(text) is Padded:
             return text.whole
-        if self._kinds[place] not in ("int", "float", NUMBER) or text.endswith("%"):
+        if self._kinds[column] not in ("int", "float", NUMBER) or text.endswith("%"):
             return str(text)
         return plain_number(text, self.mark) or str(text)
 
@@ -241,27 +275,28 @@ class Cells:
         if kind == "bool":
             return ANSWERS[text.lower()]
         if kind in ("date", "datetime"):
-            if found := DAY_FIRST.match(text):
-                text = f"{found[3]}-{found[2]:0>2}-{found[1]:0>2}{text[found.end() :]}"
+            if match := DAY_FIRST.match(text):
+                text = f"{match[3]}-{match[2]:0>2}-{match[1]:0>2}{text[match.end() :]}"
             return date.fromisoformat(text) if kind == "date" else datetime.fromisoformat(text)
-        plain = plain_number(text, self.mark)
-        if kind == ANY and (plain is None or _is_code(text)):
+
+        number = plain_number(text, self.mark)
+        if kind == ANY and (number is None or _is_code(text)):
             return FLAGS.get(text.lower(), str(text))
-        if plain is None:
+        if number is None:
             if kind not in ("int", "decimal") and NOT_FINITE.fullmatch(text):
                 return float(text)
             raise ValueError(text)
         if kind == "decimal":
-            return plain
-        if kind != "float" and plain.lstrip("+-").isdecimal():
-            whole = int(plain)
-            return float(whole) if kind == REAL and float(whole) == whole else whole
+            return number
+        if kind != "float" and number.lstrip("+-").isdecimal():
+            integer = int(number)
+            return float(integer) if kind == REAL and float(integer) == integer else integer
         if kind != "int":
-            if not math.isfinite(real := float(plain)) or (not real and Decimal(plain)):
+            if not math.isfinite(real := float(number)) or (not real and Decimal(number)):
                 raise OverflowError(text)
             return real
-        exact = Decimal(plain)
-        if exact != exact.to_integral_value() or ROUNDED.fullmatch(plain):
+        exact = Decimal(number)
+        if exact != exact.to_integral_value() or ROUNDED.fullmatch(number):
             raise ValueError(text)
         return int(exact)
 

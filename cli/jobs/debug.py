@@ -53,13 +53,13 @@ def debug(options: Options, id: str, current: bool, tasks: str | None, data: str
     from ...compute.protocol.job_errors import trace_of_user
     from ..local.study import looked_at
 
-    def trusts(user: str) -> bool:
+    def is_trusted(user: str) -> bool:
         question = f"This job runs code that {user} submitted, with your permissions. Run it?"
         return trust or click.confirm(question, err=True)
 
     with ExitStack() as stack:
         client = stack.enter_context(options.connect() if data is None else looked_at(data))
-        call = stack.enter_context(prepared(client.job(id), current, trusts, tasks))
+        call = stack.enter_context(prepared(client.job(id), current, is_trusted, tasks))
         try:
             result = call()
         except (Exception, SystemExit) as error:

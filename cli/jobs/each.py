@@ -14,18 +14,18 @@ from ..common.options import Options
 from ..common.similar_names import corrected
 
 
-def for_each(options: Options, ids: Sequence[str], act: Callable[[str], dict[str, Any]]) -> int:
-    """Call `act` for each id and print the returned rows. Return the exit code of the first error, or OK."""
-    code = OK
+def for_each(options: Options, ids: Sequence[str], action: Callable[[str], dict[str, Any]]) -> int:
+    """Call `action` for each id and print the returned rows. Return the exit code of the first error, or OK."""
+    first_error_code = OK
     rows: list[dict[str, Any]] = []
     try:
         for id in ids:
             try:
-                rows.append(act(id))
+                rows.append(action(id))
             except (InvalidArgument, NotFound) as caught:
                 error = corrected(caught, click.get_current_context()) if isinstance(caught, NotFound) else caught
                 print_error(error, options.json)
-                code = code or exit_code(error)
+                first_error_code = first_error_code or exit_code(error)
     finally:  # Print what was done even if the loop is interrupted.
         output.rows(rows, tuple(dict.fromkeys(name for row in rows for name in row)), options.json)
-    return code
+    return first_error_code

@@ -84,10 +84,10 @@ class Source(NamedTuple):
     @classmethod
     def take(cls, values: dict[str, Any], as_json: bool) -> Source | None:
         """Remove the options from a command's `values`, and return them, or None without --from."""
-        given = {name: values.pop(name) for name in cls._fields[:-1]}
-        if given["from_file"] is not None:
-            return cls(**given, as_json=as_json)
-        if name := next((name for name, value in given.items() if value), None):
+        source_options = {name: values.pop(name) for name in cls._fields[:-1]}
+        if source_options["from_file"] is not None:
+            return cls(**source_options, as_json=as_json)
+        if name := next((name for name, value in source_options.items() if value), None):
             flag = "--type" if name == "types" else f"--{name.replace('_', '-')}"
             raise InvalidArgument(f"{flag} is given without --from", "name a spreadsheet, such as --from params.csv")
         return None
@@ -100,25 +100,31 @@ class Source(NamedTuple):
             if content.is_json_lines:
                 yield from _read_objects(content, labels)
                 return
-            table, places = self._table(content)
+            table, columns = self._table(content)
 
-        names = [table.header.cells[place] for place in places]
+        names = [table.header.cells[column] for column in columns]
         for label in labels:
             _check_column(f"--label {label}", label, names)
+
         declared: dict[str, str | None] = {}
         blanks: dict[str, Any] = {}
         if signature is not None:
             _check_fit(table.name, [name for name in names if name not in labels], signature)
             declared |= {name: kind_of(signature.hints.get(name)) for name in names if name not in labels}
-            strings = [name for name in signature.needed if name in names and signature.hints.get(name) is str]
-            blanks = dict.fromkeys(strings, "") | signature.blanks
+            string_names = [name for name in signature.needed if name in names and signature.hints.get(name) is str]
+            blanks = dict.fromkeys(string_names, "") | signature.blanks
             blanks = {name: blank for name, blank in blanks.items() if name in names}
-        cells = self._cells(table, places, declared | dict.fromkeys(labels, LABEL))
+
+        cells = self._cells(table, columns, declared | dict.fromkeys(labels, LABEL))
         for line, texts in table.lines:
-            values = ((name, cells.value(line, at, texts[at])) for at, name in zip(places, names, strict=True))
-            found = {name: value for name, value in values if value is not MISSING}
-            own = {name: found.pop(name) for name in labels if name in found}
-            yield Row(line, found | {name: blank for name, blank in blanks.items() if name not in found}, own)
+            values = (
+                (name, cells.value(line, column, texts[column])) for column, name in zip(columns, names, strict=True)
+            )
+            row_values = {name: value for name, value in values if value is not MISSING}
+            row_labels = {name: row_values.pop(name) for name in labels if name in row_values}
+            yield Row(
+                line, row_values | {name: blank for name, blank in blanks.items() if name not in row_values}, row_labels
+            )
 
     def words(self) -> Iterator[Row]:
         """Yield the cells of each row as words for a command. All columns are labels, too."""
@@ -127,20 +133,30 @@ class Source(NamedTuple):
         with self._open() as content:
             if content.is_json_lines:
                 for line, row, _ in _read_objects(content, ()):
-                    yield Row(line, {name: it if type(it) is str else json.dumps(it) for name, it in row.items()}, row)
+                    yield Row(
+                        line,
+                        {name: value if type(value) is str else json.dumps(value) for name, value in row.items()},
+                        row,
+                    )
                 return
-            table, places = self._table(content)
+            table, indexes = self._table(content)
 
-        columns = [(table.header.cells[place], place) for place in places]
-        cells = self._cells(table, places, {name: WORD for name, _ in columns})
+        columns = [(table.header.cells[index], index) for index in indexes]
+        cells = self._cells(table, indexes, {name: WORD for name, _ in columns})
         for line, texts in table.lines:
-            labels = {name: it for name, at in columns if (it := cells.value(line, at, texts[at])) is not MISSING}
-            yield Row(line, {name: cells.word(at, texts[at]) for name, at in columns}, labels)
+            labels = {
+                name: value
+                for name, index in columns
+                if (value := cells.value(line, index, texts[index])) is not MISSING
+            }
+            yield Row(line, {name: cells.word(index, texts[index]) for name, index in columns}, labels)
 
-    def _cells(self, table: TableFile, places: list[int], declared: dict[str, str | None]) -> Cells:
+    def _cells(self, table: TableFile, columns: list[int], declared: dict[str, str | None]) -> Cells:
         from .cells import Cells
 
-        cells = Cells(table, places, declared | self._types([table.header.cells[at] for at in places]), self.decimal)
+        cells = Cells(
+            table, columns, declared | self._types([table.header.cells[column] for column in columns]), self.decimal
+        )
         for text in cells.notes:
             self._note(text)
         return cells
@@ -162,20 +178,22 @@ class Source(NamedTuple):
         if delimiter is not None and (len(delimiter) != 1 or delimiter in '"\r\n'):
             raise InvalidArgument(f"--delimiter is {delimiter!r}", "give one character, such as ';', or tab")
         table = table_of(content.file, content.name, delimiter, self.header_line, self.sheet, LAYOUT_HINT)
-        strings = [each.removesuffix("=str") for each in self.types]
-        return jobs_of(table, self.header_line is not None, strings, self._note)
+        string_columns = [declaration.removesuffix("=str") for declaration in self.types]
+        return jobs_of(table, self.header_line is not None, string_columns, self._note)
 
     def _types(self, names: Sequence[str]) -> dict[str, str | None]:
         from .cells import KINDS
 
-        found: dict[str, str | None] = {}
-        for each in self.types:
-            name, _, kind = each.rpartition("=")
-            found[name] = kind
-            if found[name] not in KINDS or not name:
-                raise InvalidArgument(f"--type is {each!r}", f"write {names[0]}=TYPE, with one of {', '.join(KINDS)}")
-            _check_column(f"--type {each}", name, names)
-        return found
+        kinds: dict[str, str | None] = {}
+        for declaration in self.types:
+            name, _, kind = declaration.rpartition("=")
+            kinds[name] = kind
+            if kinds[name] not in KINDS or not name:
+                raise InvalidArgument(
+                    f"--type is {declaration!r}", f"write {names[0]}=TYPE, with one of {', '.join(KINDS)}"
+                )
+            _check_column(f"--type {declaration}", name, names)
+        return kinds
 
     def _note(self, text: str) -> None:
         output.note(json.dumps({"warning": text}) if self.as_json else text)
@@ -188,9 +206,9 @@ def _read_objects(content: TableInput, labels: Sequence[str]) -> Iterator[Row]:
     for line, text in enumerate(text_lines(content.file, content.name), 1):
         if not text.strip():
             continue
-        where = f"{content.name}, line {line}"
-        if not isinstance(values := parse_json(text, where, hint), dict):
-            raise InvalidArgument(f"{where} is {shown(values)}", hint)
+        location = f"{content.name}, line {line}"
+        if not isinstance(values := parse_json(text, location, hint), dict):
+            raise InvalidArgument(f"{location} is {shown(values)}", hint)
         columns.update(values)
         row_labels = {name: values.pop(name) for name in labels if name in values}
         yield Row(line, values, row_labels)
@@ -218,12 +236,12 @@ def _check_fit(file: str, names: Sequence[str], signature: Signature) -> None:
             )
 
 
-def print_dry_run(first: Sequence[Mapping[str, Any] | str], count: int, as_json: bool) -> None:
+def print_dry_run(first_jobs: Sequence[Mapping[str, Any] | str], count: int, as_json: bool) -> None:
     """Print the first jobs, each as a JSON object or a line of text, and say how many jobs there are."""
-    for each in first[:SHOWN_MAX]:
-        if isinstance(each, str):
-            output.print_line(each)
+    for job in first_jobs[:SHOWN_MAX]:
+        if isinstance(job, str):
+            output.print_line(job)
         else:
-            output.print_json(each)
+            output.print_json(job)
     if not as_json:
         output.note(f"{count:,} {'job' if count == 1 else 'jobs'} would be submitted")

@@ -20,11 +20,11 @@ LOOK_AGAIN: Final = 10
 
 
 @contextmanager
-def explain_if_idle(client: Client, waiting: Callable[[], Iterable[Job]], options: Options) -> Iterator[None]:
+def explain_if_idle(client: Client, list_waiting: Callable[[], Iterable[Job]], options: Options) -> Iterator[None]:
     """While the block runs, print once on stderr why no pool takes the jobs, if that is the case.
 
-    `waiting` returns some of the unfinished jobs. With --json nothing is printed, because programs parse stderr for
-    errors. From now on, the client outlasts an election.
+    `list_waiting` returns some of the unfinished jobs. With --json nothing is printed, because programs parse stderr
+    for errors. From now on, the client outlasts an election.
     """
     from ...client.jobs.idle import PATIENCE_S, why_not_taken
 
@@ -32,20 +32,20 @@ def explain_if_idle(client: Client, waiting: Callable[[], Iterable[Job]], option
     stopping = threading.Event()
     log = logging.getLogger("penstock.idle")
 
-    def look() -> None:
+    def report_reasons() -> None:
         pause_s = PATIENCE_S
         reasons = dict[str, None]()
         while not reasons and not stopping.wait(pause_s):
             pause_s *= LOOK_AGAIN
             with suppress(PenstockError):  # The thread that waits for the jobs gets the same error and reports it.
-                reasons = dict.fromkeys(client._run(why_not_taken(job.queue, job.offset)) for job in waiting())
+                reasons = dict.fromkeys(client._run(why_not_taken(job.queue, job.offset)) for job in list_waiting())
                 reasons.pop("", None)
         if not stopping.is_set():
-            for why in reasons:
-                output.note(why)
+            for reason in reasons:
+                output.note(reason)
 
     if not options.json:
-        threading.Thread(target=look, name="penstock-idle-jobs", daemon=True).start()
+        threading.Thread(target=report_reasons, name="penstock-idle-jobs", daemon=True).start()
     log.disabled = True  # The client would log the same explanation a second time.
     try:
         yield
@@ -54,11 +54,11 @@ def explain_if_idle(client: Client, waiting: Callable[[], Iterable[Job]], option
         log.disabled = False
 
 
-def queued(client: Client, queue: str, own: bool = False) -> Iterable[Job]:
+def queued(client: Client, queue: str, only_submitted_here: bool = False) -> Iterable[Job]:
     """Return a list with the newest job in `queue` that is waiting for a pool, or an empty list.
 
-    With `own`, consider only the jobs that this client has submitted.
+    With `only_submitted_here`, consider only the jobs that this client has submitted.
     """
-    submitter = client._connection.name if own else None
-    found = client.search_jobs(queue, status="queued", submitter=submitter, limit=1)
-    return [client.job(row.id) for row in found.jobs]
+    submitter = client._connection.name if only_submitted_here else None
+    page = client.search_jobs(queue, status="queued", submitter=submitter, limit=1)
+    return [client.job(row.id) for row in page.jobs]

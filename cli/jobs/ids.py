@@ -16,10 +16,10 @@ BEFORE: Final = " \t\r\n\"'`([<\u201c\u201e\u2018\u00ab"
 BEHIND: Final = " \t\r\n\"'`)]>\u201c\u201d\u2019\u00bb,;:."
 
 
-def ids_of(ctx: click.Context, param: click.Parameter, words: tuple[str, ...]) -> tuple[str, ...]:
+def ids_of(ctx: click.Context, param: click.Parameter, arguments: tuple[str, ...]) -> tuple[str, ...]:
     """Return the ids without pasted punctuation. `work 17` becomes work/17, and `work/1,work/2` becomes two ids."""
     ids: list[str] = []
-    for id in [part for word in words for part in SEVERAL.split(word)]:
+    for id in [part for argument in arguments for part in SEVERAL.split(argument)]:
         if ids and "/" not in ids[-1] and not ids[-1].isdecimal() and OFFSETS.fullmatch(id):
             ids[-1] += f"/{id}"
         else:
@@ -27,17 +27,17 @@ def ids_of(ctx: click.Context, param: click.Parameter, words: tuple[str, ...]) -
     return tuple(ids)
 
 
-def id_or_queue(ctx: click.Context, param: click.Parameter, words: tuple[str, ...]) -> str:
-    """Return the single job id or queue name in `words`. Raise InvalidArgument if there are several."""
-    id, *others = ids_of(ctx, param, words)
-    if others:
-        raise InvalidArgument(f"{len(words)} ids are given", f"give one, such as {id}")
+def id_or_queue(ctx: click.Context, param: click.Parameter, arguments: tuple[str, ...]) -> str:
+    """Return the single job id or queue name in `arguments`. Raise InvalidArgument if there are several."""
+    id, *other_ids = ids_of(ctx, param, arguments)
+    if other_ids:
+        raise InvalidArgument(f"{len(arguments)} ids are given", f"give one, such as {id}")
     return id
 
 
-def id_of(ctx: click.Context, param: click.Parameter, words: tuple[str, ...]) -> str:
-    """Return the id of a single job or job array. Raise InvalidArgument if `words` are anything else."""
-    return checked_id(id_or_queue(ctx, param, words))
+def id_of(ctx: click.Context, param: click.Parameter, arguments: tuple[str, ...]) -> str:
+    """Return the id of a single job or job array. Raise InvalidArgument if `arguments` are anything else."""
+    return checked_id(id_or_queue(ctx, param, arguments))
 
 
 def checked_id(id: str) -> str:

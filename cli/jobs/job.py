@@ -118,19 +118,24 @@ def wait(options: Options, ids: tuple[str, ...], latest: bool) -> int:
         for array in arrays:
             array.statuses()  # Fail early if the jobs do not exist. A mistyped range could cover billions of jobs.
         wait_for(client, arrays, " ".join(ids), options)
-        code = OK
-        told = set[str]()
+
+        result_code = OK
+        reported_ids = set[str]()
         for array in arrays:
-            row, done = row_of(next(outcomes_of(array))) if len(array) == 1 else _outcome_of_all(array)
-            code = code if done else FAILED
+            row, has_succeeded = row_of(next(outcomes_of(array))) if len(array) == 1 else _outcome_of_all(array)
+            result_code = result_code if has_succeeded else FAILED
             row.pop("result", None)  # Results are printed by `job result`, not by this command.
             output.rows([row], OUTCOME_COLUMNS, options.json)
             note_mixed_code(array, options)
-            if not done:
-                for first, *_ in () if options.json else [it for it in array.ranges() if it[2] == "cancelled"][:1]:
-                    note_first_error(next(outcomes_of(client.job_array(f"{array.queue}/{first}"))), told)
+            if not has_succeeded:
+                for first, *_ in (
+                    ()
+                    if options.json
+                    else [status_range for status_range in array.ranges() if status_range[2] == "cancelled"][:1]
+                ):
+                    note_first_error(next(outcomes_of(client.job_array(f"{array.queue}/{first}"))), reported_ids)
                 note_retries(array, options)
-    return code
+    return result_code
 
 
 job.add_command(drain)
@@ -177,10 +182,20 @@ def result(
       penstock job result render/17
       penstock job result study --csv study.csv
     """
-    if len(formats := [name for name, it in (("--csv", csv), ("--parquet", parquet), ("--output", is_raw)) if it]) > 1:
+    if (
+        len(
+            formats := [
+                name
+                for name, option_value in (("--csv", csv), ("--parquet", parquet), ("--output", is_raw))
+                if option_value
+            ]
+        )
+        > 1
+    ):
         raise InvalidArgument(f"{formats[0]} and {formats[1]} are both given", "give one of them")
     if csv is None and parquet is None:
         checked_id(id)
+
     with options.connect() as client:
         jobs = named_jobs(client, id, latest)
         if csv is not None or parquet is not None:
@@ -190,6 +205,7 @@ def result(
                 jobs.wait(timeout=wait)
             note_mixed_code(jobs, options, is_table=True)
             return save_csv(jobs, csv) if csv is not None else save_parquet(jobs, str(parquet))
+
         note_retries(jobs, options)
         try:
             with explain_if_idle(client, lambda: jobs[-1:], options):
@@ -198,17 +214,20 @@ def result(
                     note_pickles(value, options)
                     return OK
                 jobs.wait(timeout=wait)
-        except Timeout as late:
+        except Timeout as timeout_error:
             if wait:
                 raise  # If the user gave --wait, the error already explains why the job is late.
             raise Timeout(
-                late.message, "wait longer, such as --wait 10m; `penstock job explain` shows why it does not run"
-            ) from late
+                timeout_error.message,
+                "wait longer, such as --wait 10m; `penstock job explain` shows why it does not run",
+            ) from timeout_error
+
         note_mixed_code(jobs, options)
         if is_raw:
             return Outputs(client, jobs, options.json).print_all() and FAILED
+
         code = OK
-        told = set[str]()
+        reported_ids = set[str]()
         has_pickles = False
         for outcome in outcomes_of(jobs):
             output.print_json(outcome.value)
@@ -218,7 +237,7 @@ def result(
                 code = code or exit_code(error)
                 print_error(error, as_json=True) if options.json else output.note(f"error: {error.message}")
                 if not options.json:
-                    note_first_error(outcome, told)
+                    note_first_error(outcome, reported_ids)
     return code
 
 
@@ -239,9 +258,9 @@ def cancel(options: Options, /, ids: tuple[str, ...], is_all: bool, **wanted: An
     queue = searched_queue(ids, is_all, wanted)
     with options.connect() as client:
         if queue is not None:
-            found = client.jobs(queue, status="unfinished", **wanted)
-            output.one({"queue": queue, "cancelled": found.cancel(), **times_of(wanted)}, options.json)
-            if not found:
+            matches = client.jobs(queue, status="unfinished", **wanted)
+            output.one({"queue": queue, "cancelled": matches.cancel(), **times_of(wanted)}, options.json)
+            if not matches:
                 note_reading_limit(client, queue, options.json)
             return OK
 
@@ -272,9 +291,9 @@ def forget(options: Options, /, ids: tuple[str, ...], is_all: bool, **wanted: An
     queue = searched_queue(ids, is_all, wanted)
     with options.connect() as client:
         if queue is not None:
-            found = client.jobs(queue, status="ended", **wanted)
-            output.one({"queue": queue, "forgotten": found.forget(), **times_of(wanted)}, options.json)
-            if not found:
+            matches = client.jobs(queue, status="ended", **wanted)
+            output.one({"queue": queue, "forgotten": matches.forget(), **times_of(wanted)}, options.json)
+            if not matches:
                 note_reading_limit(client, queue, options.json)
             return OK
         return for_each(options, ids, lambda id: {"id": id, "forgotten": client.job_array(id).forget()})
@@ -303,6 +322,7 @@ def explain(options: Options, id: str) -> None:
                 raise NotFound(f"no job of {id} waits for a consumer", f"see all of them: penstock job list {id}")
             id = oldest[0].id
             output.note(f"{id} is the oldest job that waits.")
+
         reasons = client.job(id).explain()
         if reasons[0].code == "unknown":
             raise NotFound(reasons[0].text)

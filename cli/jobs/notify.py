@@ -25,7 +25,9 @@ notify_option = click.option(
 
 
 @click.command(cls=Command)
-@click.argument("id", nargs=-1, metavar="ID", callback=lambda *given: id_of(*given) if given[-1] else None)
+@click.argument(
+    "id", nargs=-1, metavar="ID", callback=lambda *callback_args: id_of(*callback_args) if callback_args[-1] else None
+)
 @click.option("--to", metavar="NAME", help=TO_HELP)
 @off_option
 @click.option("--list", "is_list", is_flag=True, help="List the watches of jobs and queues, and the unsent notices.")

@@ -49,9 +49,9 @@ class OptionTemplates:
         Raises InvalidArgument if the row in `line` would fill in other placeholders than the rows before it.
         """
         used_names = {name for _, template in self._templates for name in _find_names(template) if name in names}
-        if self._used_names is not None and (uneven := used_names ^ self._used_names):
+        if self._used_names is not None and (differing_names := used_names ^ self._used_names):
             raise InvalidArgument(
-                f"line {line}: only some rows have the column {min(uneven)!r}, which --env or --cwd uses",
+                f"line {line}: only some rows have the column {min(differing_names)!r}, which --env or --cwd uses",
                 "give every row a value for it; to keep the braces, export the variable and use --env NAME",
             )
         self._used_names = used_names
@@ -96,20 +96,22 @@ class OptionTemplates:
         )
         return self._cwd and _fill(self._cwd, values), variables
 
-    def describe(self, words: list[str], cwd: str | None, variables: Mapping[str, str], as_json: bool) -> Any:
+    def describe(self, argv: list[str], cwd: str | None, variables: Mapping[str, str], as_json: bool) -> Any:
         """Return a job as --dry-run prints it: the command, and the options in which something was filled in."""
         from ...client.types.job_details import INDEX_VARIABLE  # Imported late to keep startup fast.
 
-        typed = {name: value for name, value, _ in self._variables}
-        filled = {name: value for name, value in variables.items() if typed.get(name) != value}
-        filled.pop(INDEX_VARIABLE, None)  # Every job of an array has this variable.
+        typed_values = {name: value for name, value, _ in self._variables}
+        filled_values = {name: value for name, value in variables.items() if typed_values.get(name) != value}
+        filled_values.pop(INDEX_VARIABLE, None)  # Every job of an array has this variable.
         directory = cwd if cwd != self._cwd else None
         if as_json:
-            return {name: value for name, value in [("command", words), ("cwd", directory), ("env", filled)] if value}
+            return {
+                name: value for name, value in [("command", argv), ("cwd", directory), ("env", filled_values)] if value
+            }
 
         prefix = [f"cd {shlex.quote(directory)} &&"] if directory else []
-        prefix += [f"{name}={shlex.quote(value)}" for name, value in filled.items()]
-        return " ".join([*prefix, shlex.join(words)])
+        prefix += [f"{name}={shlex.quote(value)}" for name, value in filled_values.items()]
+        return " ".join([*prefix, shlex.join(argv)])
 
     def _warn_once(self, text: str) -> None:
         if text not in self._warnings:
@@ -143,7 +145,7 @@ def _is_mistake(name: str, template: str, names: Collection[str]) -> bool:
     if not name or _is_json(text):
         return False
     is_whole_part = name.isidentifier() and text in template.split("/")
-    is_misspelled = get_close_matches(name.lower(), [known.lower() for known in names], 1, 0.8)
+    is_misspelled = get_close_matches(name.lower(), [known_name.lower() for known_name in names], 1, 0.8)
     return bool(name == "index" or is_whole_part or is_misspelled or placeholders_of_lists([text]))
 
 

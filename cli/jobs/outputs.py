@@ -39,14 +39,14 @@ CONFINEMENT_HINT = (
 class Outputs:
     """Prints the outputs of some commands in order.
 
-    With `frees`, the broker forgets a job with a long output as soon as that is printed.
+    With `forgets_long_outputs`, the broker forgets a job with a long output as soon as that is printed.
     """
 
-    def __init__(self, client: Client, jobs: JobArray, as_json: bool, frees: bool = False) -> None:
+    def __init__(self, client: Client, jobs: JobArray, as_json: bool, forgets_long_outputs: bool = False) -> None:
         self._client = client
         self._jobs = jobs
         self._as_json = as_json
-        self._frees = frees
+        self._frees = forgets_long_outputs
         self._printed = 0
         self._cancelled = 0
         self._code = OK
@@ -56,13 +56,17 @@ class Outputs:
 
     def print_finished(self) -> None:
         """Print the next outputs as far as their jobs have finished, unless that was checked just now."""
-        is_shown = sys.stdout.isatty() and sys.stderr.isatty()  # Output would be mixed up with the progress display.
-        if not is_shown and (started_s := time.monotonic()) >= self._next_s:
+        shows_progress = (
+            sys.stdout.isatty() and sys.stderr.isatty()
+        )  # Output would be mixed up with the progress display.
+        if not shows_progress and (started_s := time.monotonic()) >= self._next_s:
             ranges = self._next(AHEAD_MAX).ranges()
-            count = sum(count for _, count, _ in takewhile(lambda it: it[2] not in UNFINISHED, ranges))
+            count = sum(
+                count for _, count, _ in takewhile(lambda status_range: status_range[2] not in UNFINISHED, ranges)
+            )
             for outcome in outcomes_of(self._next(count)):
                 self._print(outcome)
-            # In a long array, the broker skips more and more outcomes for each look, so the looks get rarer.
+            # In a long array, the broker skips more and more outcomes for each poll, so the polls get rarer.
             self._next_s = started_s + max(LOOK_S, 4 * (time.monotonic() - started_s))
 
     def print_all(self, bodies: Iterable[bytes] = ()) -> int:
@@ -72,10 +76,12 @@ class Outputs:
         """
         for outcome in outcomes_of(self._next(len(self._jobs))):
             self._print(outcome)
+
         if self._has_confined_failure and not self._as_json:
             output.note(CONFINEMENT_HINT)
         if self._cancelled > 1 and not self._as_json:
             output.note(f"error: {self._cancelled:,} jobs were cancelled in all")
+
         if self._failed and bodies and len(self._jobs) > 1 and not self._as_json:
             from ...client.types.job_details import INDEX_VARIABLE  # Imported late to keep startup fast.
 
@@ -101,37 +107,39 @@ class Outputs:
     def _print(self, outcome: JobOutcome) -> None:
         error = outcome.error
         result = outcome.value
-        is_whole = True
+        is_complete = True
         if isinstance(error, CommandFailed):
             result = {"exit_code": error.exit_code, "stdout": error.stdout, "stderr": error.stderr}
             self._has_confined_failure |= outcome.status != JobStatus.CANCELLED and _has_exited_confined(error)
         if error is None and not (isinstance(result, dict) and result.keys() >= {"exit_code", "stdout", "stderr"}):
             raise InvalidArgument(f"job {outcome.id} is not a command", "leave out --output")
+
         is_long = result is not None and any(is_excerpt(result[stream]) for stream in ("stdout", "stderr"))
         is_cancelled = outcome.status == JobStatus.CANCELLED
         if self._as_json:
-            more = {} if error is None else {"error": error.message}
-            output.print_json({"id": outcome.id, "status": outcome.status, "result": result, **more})
+            error_fields = {} if error is None else {"error": error.message}
+            output.print_json({"id": outcome.id, "status": outcome.status, "result": result, **error_fields})
             if is_long:
                 output.warn(f"JSON has only an excerpt of the output of job {outcome.id}, decoded as UTF-8", True)
         elif result is not None:
             for stream in ("stdout", "stderr"):
-                is_whole &= _print_stream(self._client, outcome.id, stream, result[stream])
+                is_complete &= _print_stream(self._client, outcome.id, stream, result[stream])
             # The command was killed by a signal, perhaps at its time limit, which its own output does not show.
             if error is not None and result["exit_code"] < 0:
                 output.note(f"error: {error.message}")
             elif error is not None and len(self._jobs) > 1:
-                where = f" on {host}" if (host := other_host_in(outcome.data)) else ""
-                output.note(f"error: job {outcome.id} exited with code {result['exit_code']}{where}")
+                host_text = f" on {host}" if (host := other_host_in(outcome.data)) else ""
+                output.note(f"error: job {outcome.id} exited with code {result['exit_code']}{host_text}")
         elif error is not None and not (is_cancelled and self._cancelled):  # Further cancelled jobs are only counted.
             print_error(error, as_json=False)
+
         if error is not None and not is_cancelled:
             self._failed.add(self._printed)
         if self._frees and is_long:
             self._client.job(outcome.id).forget()
         self._printed = self._printed + 1
         self._cancelled = self._cancelled + is_cancelled
-        self._code = self._code or (OK if is_cancelled else _exit_code(error)) or (OK if is_whole else FAILED)
+        self._code = self._code or (OK if is_cancelled else _exit_code(error)) or (OK if is_complete else FAILED)
 
 
 def _has_exited_confined(error: CommandFailed) -> bool:
@@ -146,20 +154,22 @@ def _print_stream(client: Client, id: str, stream: str, text: str) -> bool:
     if not is_excerpt(text):
         write(text.encode())
         return True
+
     from ...client.connection.operations import saved_value  # Imported late to keep startup fast.
     from ...client.large import parts
 
     queue, _, offset = id.rpartition("/")
     try:
         data = client._run(saved_value(queue, int(offset), WHOLE_OUTPUT + stream))
-        head, *rest = pieces_of(data) if data is not None and is_stub(data) else [data or b""]
+        head, *refs = pieces_of(data) if data is not None and is_stub(data) else [data or b""]
         assert not isinstance(head, Ref)
-        check, whole = msgpack.unpackb(head[:-5] + b"\xc0" if rest else head) if head else (None, None)
-        if check != check_of(text) or isinstance(whole, str):  # It may be the output of an earlier attempt.
+        checksum, full_output = msgpack.unpackb(head[:-5] + b"\xc0" if refs else head) if head else (None, None)
+        if checksum != check_of(text) or isinstance(full_output, str):  # It may be the output of an earlier attempt.
             write(text.encode())
-            raise NotFound(str(whole) if check == check_of(text) else NOT_KEPT)
-        write(whole or b"")
-        for ref in rest:
+            raise NotFound(str(full_output) if checksum == check_of(text) else NOT_KEPT)
+
+        write(full_output or b"")
+        for ref in refs:
             assert isinstance(ref, Ref)
             start = 0
             while start < ref.size:  # The output is written between requests, because a pipe may block.

@@ -46,15 +46,15 @@ POSITIONAL: Final = """pass it as an argument after the script: sh -c 'gzip < "$
 Warn = Callable[[str], None]
 
 
-def has_placeholder(words: Sequence[str]) -> bool:
+def has_placeholder(argv: Sequence[str]) -> bool:
     """Return whether a command has a placeholder for a file, other than what could be a regular expression."""
-    found = (each for word in words for each in OF_FILES.finditer(word))
-    return any(not each[1] or each[2] or _stands_alone(each) for each in found)
+    matches = (match for word in argv for match in OF_FILES.finditer(word))
+    return any(not match[1] or match[2] or _stands_alone(match) for match in matches)
 
 
-def _stands_alone(found: re.Match[str]) -> bool:
+def _stands_alone(match: re.Match[str]) -> bool:
     """Return whether a placeholder such as {1} starts a word, a value or a file name, where it repeats nothing."""
-    return not found.start() or found.string[found.start() - 1] in "=/"
+    return not match.start() or match.string[match.start() - 1] in "=/"
 
 
 def split_lists(
@@ -65,14 +65,16 @@ def split_lists(
     There are no lists if the command calls GNU parallel, because `:::` is then meant for the command. Unless `appends`
     is true, that also holds for a command without a placeholder. Raises InvalidArgument.
     """
-    at = next((at for at, word in enumerate(command) if word in LISTS), len(command))
-    words = command[:at]
+    split_index = next((split_index for split_index, word in enumerate(command) if word in LISTS), len(command))
+    argv = command[:split_index]
     lists = list[list[str]]()
     marks = list[str]()
-    is_ours = (appends and at) or any(map(OF_FILES.search, words))
-    if not is_ours or any(posixpath.basename(word) in PARALLEL for word in words):
+
+    handles_lists = (appends and split_index) or any(map(OF_FILES.search, argv))
+    if not handles_lists or any(posixpath.basename(word) in PARALLEL for word in argv):
         return [*command], []
-    for word, following in pairwise([*command[at:], LIST]):
+
+    for word, following in pairwise([*command[split_index:], LIST]):
         if word in (":::+", "::::+"):
             raise InvalidArgument(f"{word} is not supported", "put the pairs into a spreadsheet, and use --from FILE")
         if word in LISTS and following in LISTS:
@@ -84,7 +86,7 @@ def split_lists(
             lists[-1].append(word)
         else:
             lists.append(read(word))
-    return [*words], lists
+    return [*argv], lists
 
 
 def listed_in(file: BinaryIO, name: str, has_nulls: bool) -> Iterator[str]:
@@ -97,90 +99,103 @@ def listed_in(file: BinaryIO, name: str, has_nulls: bool) -> Iterator[str]:
                 error.hint = "if they separate the names, as `find -print0` writes them, add -0"
             raise
         return
-    rest = b""
+
+    remainder = b""
     while part := file.read(PART_BYTES):
-        *items, rest = (rest + part).split(b"\0")
-        if len(rest) > NAME_BYTES:
+        *items, remainder = (remainder + part).split(b"\0")
+        if len(remainder) > NAME_BYTES:
             raise InvalidArgument(
                 f"{name} has a name of over {NAME_BYTES:,} bytes", "with -0, null bytes end the names"
             )
         yield from (item.decode(errors="surrogateescape") for item in items if item)
-    if rest:
-        yield rest.decode(errors="surrogateescape")
+    if remainder:
+        yield remainder.decode(errors="surrogateescape")
 
 
-def commands_for_lists(words: Sequence[str], lists: Sequence[Sequence[str]], warn: Warn) -> Iterator[list[str]]:
+def commands_for_lists(argv: Sequence[str], lists: Sequence[Sequence[str]], warn: Warn) -> Iterator[list[str]]:
     """Yield the command for each combination of items. Without a placeholder, the item is appended."""
-    every = [found for word in words for found in OF_FILES.finditer(word)]
+    placeholders = [match for word in argv for match in OF_FILES.finditer(word)]
     # With one list, a{1} and a{2} could be regular expressions, and "{0} {1}" a format string.
-    first = [found for found in every if found[1] == "1" and found[2] != "#"]
-    has_plain = any(not found[1] and found[2] != "#" for found in every)
-    counts = not has_plain and any(found[2] or _stands_alone(found) for found in first)
+    first_list_matches = [match for match in placeholders if match[1] == "1" and match[2] != "#"]
+    has_unnumbered = any(not match[1] and match[2] != "#" for match in placeholders)
+    uses_numbers = not has_unnumbered and any(match[2] or _stands_alone(match) for match in first_list_matches)
 
-    def applies(found: re.Match[str]) -> bool:
-        if not found[1] or found[2] == "#":
-            return not found[1]
-        return len(lists) > 1 or (found[1] == "1" and (counts or bool(found[2])))
+    def applies(match: re.Match[str]) -> bool:
+        if not match[1] or match[2] == "#":
+            return not match[1]
+        return len(lists) > 1 or (match[1] == "1" and (uses_numbers or bool(match[2])))
 
-    def fill(found: re.Match[str]) -> str:
-        if not applies(found):
-            return found[0]
-        return str(number) if found[2] == "#" else CHANGES[found[2]](items[int(found[1] or 1) - 1])
+    def fill(match: re.Match[str]) -> str:
+        if not applies(match):
+            return match[0]
+        return str(number) if match[2] == "#" else CHANGES[match[2]](items[int(match[1] or 1) - 1])
 
-    used = [[found for found in OF_FILES.finditer(word) if applies(found) and found[2] != "#"] for word in words]
-    if len(lists) > 1 and not all(0 < int(found[1] or 0) <= len(lists) for each in used for found in each):
+    matches_by_word = [
+        [match for match in OF_FILES.finditer(word) if applies(match) and match[2] != "#"] for word in argv
+    ]
+    if len(lists) > 1 and not all(
+        0 < int(match[1] or 0) <= len(lists) for word_matches in matches_by_word for match in word_matches
+    ):
         raise InvalidArgument(f"there are {len(lists)} lists", f"use only the placeholders {{1}} to {{{len(lists)}}}")
-    _warn_of_differences(words, [found for found in every if not applies(found)], lists, warn)
-    if not any(used):
+    _warn_of_differences(argv, [match for match in placeholders if not applies(match)], lists, warn)
+
+    if not any(matches_by_word):
         if len(lists) > 1:
             raise InvalidArgument("the command does not use the lists", "write {1}, {2} and so on")
-        if any(map(applies, every)):
+        if any(map(applies, placeholders)):
             warn("each item is appended to the command, because {#} is its only placeholder")
-        words = [*words, "{}"]
-        used = [*used, [*OF_FILES.finditer("{}")]]
-    _refuse_code(words, {at: each[0][0] for at, each in enumerate(used) if each})
+        argv = [*argv, "{}"]
+        matches_by_word = [*matches_by_word, [*OF_FILES.finditer("{}")]]
+
+    _refuse_code(
+        argv, {index: word_matches[0][0] for index, word_matches in enumerate(matches_by_word) if word_matches}
+    )
     for number, items in enumerate(product(*lists), 1):  # noqa: B007  # `fill` reads both variables.
-        yield [OF_FILES.sub(fill, word) for word in words]
+        yield [OF_FILES.sub(fill, word) for word in argv]
 
 
 def _warn_of_differences(
-    words: Sequence[str], kept: Sequence[re.Match[str]], lists: Sequence[Sequence[str]], warn: Warn
+    argv: Sequence[str], unfilled: Sequence[re.Match[str]], lists: Sequence[Sequence[str]], warn: Warn
 ) -> None:
-    """Warn where GNU parallel would make another command. `kept` has the placeholders that stay as they are."""
-    for word in dict.fromkeys(found.string for found in kept if found[1] == "1" or found[2] or _stands_alone(found)):
+    """Warn where GNU parallel would make another command. `unfilled` has the placeholders that stay as they are."""
+    for word in dict.fromkeys(
+        match.string for match in unfilled if match[1] == "1" or match[2] or _stands_alone(match)
+    ):
         warn(f"{shown(word)} is passed as it is: there is one list, and {{}} stands for its item")
-    for text in dict.fromkeys(found[0] for word in words for found in UNKNOWN.finditer(word)):
+    for text in dict.fromkeys(match[0] for word in argv for match in UNKNOWN.finditer(word)):
         hint = ": to give each command a GPU of its own, use --gpus 1" if text == "{%}" else ""
         warn(f"{text} is passed as it is, unlike in GNU parallel{hint}")
-    if any(found[2].endswith(".") for word in words for found in OF_FILES.finditer(word)) and (
-        hidden := next((item for items in lists for item in items if HIDDEN.search(item)), None)
+    if any(match[2].endswith(".") for word in argv for match in OF_FILES.finditer(word)) and (
+        hidden_file := next((item for items in lists for item in items if HIDDEN.search(item)), None)
     ):
-        warn(f"{shown(hidden)} has no extension to remove, whereas GNU parallel would remove its whole name")
+        warn(f"{shown(hidden_file)} has no extension to remove, whereas GNU parallel would remove its whole name")
 
 
-def placeholders_of_lists(words: Sequence[str]) -> list[str]:
+def placeholders_of_lists(argv: Sequence[str]) -> list[str]:
     """Return the placeholders that a command has for a list, without those that are likely to mean something else."""
-    pattern = r"(?<!\$)\{(?:[#%]|1?[./]+)\}" + r"|^\{1?\}" * {"find", "xargs", *PARALLEL}.isdisjoint(words)
-    return [*dict.fromkeys(text for word in words for text in re.findall(pattern, word))]
+    pattern = r"(?<!\$)\{(?:[#%]|1?[./]+)\}" + r"|^\{1?\}" * {"find", "xargs", *PARALLEL}.isdisjoint(argv)
+    return [*dict.fromkeys(text for word in argv for text in re.findall(pattern, word))]
 
 
-def find_formats(words: Sequence[str], names: Collection[str]) -> list[str]:
+def find_formats(argv: Sequence[str], names: Collection[str]) -> list[str]:
     """Return the placeholders that add a format to one of these names, such as {seed:03d}."""
-    return [*dict.fromkeys(found[0] for word in words for found in FORMATTED.finditer(word) if found[1] in names)]
+    return [*dict.fromkeys(match[0] for word in argv for match in FORMATTED.finditer(word) if match[1] in names)]
 
 
-def check_columns(words: Sequence[str], names: Collection[str], warn: Warn, needs_column: bool = True) -> None:
+def check_columns(argv: Sequence[str], names: Collection[str], warn: Warn, needs_column: bool = True) -> None:
     """Raise InvalidArgument if the command misspells a column, would run a cell as code, or lacks a needed column."""
-    used = {}
-    has_script = any(map(WITH_BRACES.search, words))
-    spelled = {re.sub(r"\W", "_", name.lower()): name for name in names}
-    for text in placeholders_of_lists(words):
+    placeholder_by_index = {}
+    has_script = any(map(WITH_BRACES.search, argv))
+    names_by_spelling = {re.sub(r"\W", "_", name.lower()): name for name in names}
+
+    for text in placeholders_of_lists(argv):
         if text[1:-1] not in names:
             warn(f"{text} is passed as it is: with --from, only the names of columns are placeholders")
-    for at, word in enumerate(words):
-        for name in (found[2] for found in OF_COLUMNS.finditer(word) if found[2]):
+
+    for index, word in enumerate(argv):
+        for name in (match[2] for match in OF_COLUMNS.finditer(word) if match[2]):
             if name in names:
-                used[at] = f"{{{name}}}"
+                placeholder_by_index[index] = f"{{{name}}}"
             elif name.isidentifier() and (not has_script or get_close_matches(name, names, 1, 0.8)):
                 raise InvalidArgument(
                     f"the command has {{{name}}}, but the columns are {', '.join(names)}",
@@ -190,63 +205,71 @@ def check_columns(words: Sequence[str], names: Collection[str], warn: Warn, need
                 warn(f"{{{name}}} is passed as it is: {NO_FORMATS}")
             elif name.rstrip("./") in names:
                 warn(f"{{{name}}} is passed as it is: a cell is always used whole, as in {{{name.rstrip('./')}}}")
-            elif similar := get_close_matches(re.sub(r"\W", "_", name.strip().lower()), [*spelled], 1, 0.8):
-                warn(f"{{{name}}} is passed as it is; for the column, write {{{spelled[similar[0]]}}}")
-    if needs_column and not used:
+            elif similar := get_close_matches(re.sub(r"\W", "_", name.strip().lower()), [*names_by_spelling], 1, 0.8):
+                warn(f"{{{name}}} is passed as it is; for the column, write {{{names_by_spelling[similar[0]]}}}")
+
+    if needs_column and not placeholder_by_index:
         raise InvalidArgument("the command uses no column", f"write {{{next(iter(names))}}} where the value belongs")
-    _refuse_code(words, used)
+    _refuse_code(argv, placeholder_by_index)
 
 
-def command_for_row(words: Sequence[str], row: Mapping[str, str]) -> list[str]:
+def command_for_row(argv: Sequence[str], row: Mapping[str, str]) -> list[str]:
     """Replace each {column} with its cell, and each {{name}} with {name}."""
     return [
-        OF_COLUMNS.sub(lambda found: f"{{{found[1]}}}" if found[1] else row.get(found[2], found[0]), word)
-        for word in words
+        OF_COLUMNS.sub(lambda match: f"{{{match[1]}}}" if match[1] else row.get(match[2], match[0]), word)
+        for word in argv
     ]
 
 
-def _refuse_code(words: Sequence[str], used: Mapping[int, str]) -> None:
-    """Raise InvalidArgument if a word with a placeholder is code. `used` maps word indexes to their placeholders."""
-    for at, word in enumerate(words):
+def _refuse_code(argv: Sequence[str], placeholder_by_index: Mapping[int, str]) -> None:
+    """Raise InvalidArgument if a word with a placeholder is code.
+
+    `placeholder_by_index` maps the indexes of words to their placeholders.
+    """
+    for index, word in enumerate(argv):
         program = posixpath.basename(word)
-        code = range(at + 1, len(words)) if _calls_shell(words, at) else _scripts(program, words, at)
-        if found := next((place for place in code if place in used), None):
+        code_indexes = range(index + 1, len(argv)) if _calls_shell(argv, index) else _scripts(program, argv, index)
+        if unsafe_index := next(
+            (code_index for code_index in code_indexes if code_index in placeholder_by_index), None
+        ):
             raise InvalidArgument(
-                f"{program} would run {used[found]} in {shown(words[found])} as code, whatever characters it has",
+                f"{program} would run {placeholder_by_index[unsafe_index]} in {shown(argv[unsafe_index])} as code, "
+                "whatever characters it has",
                 POSITIONAL,
             )
 
 
-def _calls_shell(words: Sequence[str], at: int) -> bool:
-    """Return whether the word at index `at` is a program that hands all its arguments to a shell."""
-    program = posixpath.basename(words[at])
-    if not at or program not in ("ssh", "watch"):
-        return program in ("ssh", "watch", "eval") and not at
-    if any(WRAPPER.fullmatch(posixpath.basename(word)) for word in words[:at]):
+def _calls_shell(argv: Sequence[str], index: int) -> bool:
+    """Return whether the word at index `index` is a program that hands all its arguments to a shell."""
+    program = posixpath.basename(argv[index])
+    if not index or program not in ("ssh", "watch"):
+        return program in ("ssh", "watch", "eval") and not index
+    if any(WRAPPER.fullmatch(posixpath.basename(word)) for word in argv[:index]):
         return True
-    return program == "ssh" and (words[at - 1] == "--" or not words[at - 1].startswith("-"))
+    return program == "ssh" and (argv[index - 1] == "--" or not argv[index - 1].startswith("-"))
 
 
-def _scripts(program: str, words: Sequence[str], at: int) -> list[int]:
-    """Return the indexes of the words that the interpreter at index `at` takes as a script on its command line."""
+def _scripts(program: str, argv: Sequence[str], program_index: int) -> list[int]:
+    """Return the indexes of the words that the interpreter at `program_index` takes as an inline script."""
     if SHELL.fullmatch(program):
-        letters = "c"
+        flag_letters = "c"
     elif EVALUATING.fullmatch(program):
-        letters = "eE"
+        flag_letters = "eE"
     else:
-        letters = ""
+        flag_letters = ""
+
     has_flag = False
     takes_operand = program in ("su", "runuser", "flock")
-    for place in range(at + 1, len(words) if letters else 0):
-        word = words[place]
+    for index in range(program_index + 1, len(argv) if flag_letters else 0):
+        word = argv[index]
         if word.startswith(("-", "+")):
-            if re.match(rf"-[a-zA-Z]*[{letters}][a-zA-Z]*\W|--(command|eval)=", word):
-                return [place]
-            has_flag |= re.fullmatch(rf"-[a-zA-Z]*[{letters}][a-zA-Z]*|--(command|eval)", word) is not None
-        elif re.fullmatch(r"[-+][a-zA-Z]*[oOXW]", words[place - 1]):
+            if re.match(rf"-[a-zA-Z]*[{flag_letters}][a-zA-Z]*\W|--(command|eval)=", word):
+                return [index]
+            has_flag |= re.fullmatch(rf"-[a-zA-Z]*[{flag_letters}][a-zA-Z]*|--(command|eval)", word) is not None
+        elif re.fullmatch(r"[-+][a-zA-Z]*[oOXW]", argv[index - 1]):
             continue  # This word is the value of an option, as in `-o pipefail`.
         elif has_flag:
-            return [place]
+            return [index]
         elif not takes_operand:
             break
     return []

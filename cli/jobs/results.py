@@ -32,35 +32,37 @@ def print_results(client: Client, jobs: JobArray, options: Options) -> int:
         for line in dict.fromkeys(line for job in jobs[:1] for line in job.describe().lines):
             if line.startswith(NOTE) or f" WARNING job {jobs[0].id} {NOTE}" in line:
                 output.warn(line.partition(NOTE)[2], options.json)
-    code = OK
-    lost = None
-    told = set[str]()
+
+    exit_code = OK
+    first_missing = None
+    reported_ids = set[str]()
     for outcome in outcomes_of(jobs):
         try:
-            row, done = row_of(outcome)
+            row, has_succeeded = row_of(outcome)
         except NotFound as error:  # The other results must still be printed.
-            lost = lost or error
-            if error is not lost:
+            first_missing = first_missing or error
+            if error is not first_missing:
                 output.warn(error.message, options.json)
             continue
-        code = code if done else FAILED
+        exit_code = exit_code if has_succeeded else FAILED
         if options.json:
             output.print_json(row)
-        elif done:
+        elif has_succeeded:
             output.print_json(row["result"])
         else:
             output.note(f"error: {row['error']}")
-            note_first_error(outcome, told)
-    if lost is not None:
-        raise lost
-    return code
+            note_first_error(outcome, reported_ids)
+
+    if first_missing is not None:
+        raise first_missing
+    return exit_code
 
 
 def outcomes_of(jobs: JobArray) -> Iterator[JobOutcome]:
     """Yield the outcomes in order without logging a warning, because commands report each missing result themselves."""
-    reading = jobs._in_order(None)
-    while not reading.over:
-        yield from jobs._run(reading.more())
+    reader = jobs._in_order(None)
+    while not reader.over:
+        yield from jobs._run(reader.more())
 
 
 def row_of(outcome: JobOutcome) -> tuple[dict[str, Any], bool]:
@@ -78,10 +80,10 @@ def row_of(outcome: JobOutcome) -> tuple[dict[str, Any], bool]:
             return {"id": outcome.id, "status": outcome.status, "error": error.message, **first}, False
 
 
-def note_first_error(outcome: JobOutcome, told: set[str]) -> None:
-    """Print the error of the earlier stage that has cancelled a job, unless its job is among those `told` already."""
-    if outcome._first is not None and (first := outcome._first[0]).id not in told:
-        told.add(first.id)
+def note_first_error(outcome: JobOutcome, reported_ids: set[str]) -> None:
+    """Print the error of the earlier stage that has cancelled a job, unless its job is in `reported_ids` already."""
+    if outcome._first is not None and (first := outcome._first[0]).id not in reported_ids:
+        reported_ids.add(first.id)
         cause = first.status and (outcome.error and (outcome.error.__cause__ or outcome.error))
         output.note(f"{outcome.id} did not run because of {first.name}" + (":" if cause else ""))
         if isinstance(cause, PenstockError):
@@ -90,8 +92,8 @@ def note_first_error(outcome: JobOutcome, told: set[str]) -> None:
 
 def note_retried(count: int) -> None:
     """Tell the user that some dead jobs were resubmitted, and that --latest shows the outcomes of the new jobs."""
-    some = "1 job was" if count == 1 else f"{count:,} jobs were"
-    output.note(f"{some} submitted again: with --latest, `job wait` and `job result` take the retries")
+    subject = "1 job was" if count == 1 else f"{count:,} jobs were"
+    output.note(f"{subject} submitted again: with --latest, `job wait` and `job result` take the retries")
 
 
 def note_retries(jobs: JobArray, options: Options) -> None:
@@ -120,7 +122,7 @@ def note_other_code(options: Options) -> None:
 
 
 def wait_for(
-    client: Client, arrays: Sequence[JobArray], name: str, options: Options, meanwhile: Meanwhile = None
+    client: Client, arrays: Sequence[JobArray], name: str, options: Options, on_poll: Meanwhile = None
 ) -> None:
     """Wait for the jobs to finish, or raise Timeout. On a terminal, show their progress under the label `name`."""
     from ...client.connection.steps import Deadline  # Imported late to keep startup fast.
@@ -130,41 +132,41 @@ def wait_for(
     deadline = Deadline(options.timeout)
     waits = [(array, array._waiting(deadline)) for array in arrays]
 
-    def left() -> Iterator[Job]:
+    def find_unfinished_jobs() -> Iterator[Job]:
         """Return one unfinished job from each array, preferring a job that no running pool accepts."""
         for array, wait in waits:
             if not wait.over:
                 untaken = client._run(first_untaken(array.queue, wait._spans))
                 yield client.job(f"{array.queue}/{wait.waits_for if untaken is None else untaken}")
 
-    with shown(client, arrays, name) as waiting, explain_if_idle(client, left, options):
+    with shown(client, arrays, name) as display, explain_if_idle(client, find_unfinished_jobs, options):
 
-        def look(array: JobArray, wait: ArrayWait) -> None:
+        def poll(array: JobArray, wait: ArrayWait) -> None:
             array._run(wait.more())
-            waiting.ended = sum((each.counts for _, each in waits), Counter())
+            display.ended = sum((array_wait.counts for _, array_wait in waits), Counter())
 
         for array, wait in waits:  # The first pass only counts the jobs that have already finished.
             if not wait.over:
-                look(array, wait)
+                poll(array, wait)
         for array, wait in waits:
             while not wait.over:
-                if meanwhile is not None:
-                    meanwhile()
-                look(array, wait)
+                if on_poll is not None:
+                    on_poll()
+                poll(array, wait)
 
 
-def wait_for_submitted(client: Client, jobs: JobArray, options: Options, meanwhile: Meanwhile = None) -> None:
+def wait_for_submitted(client: Client, jobs: JobArray, options: Options, on_poll: Meanwhile = None) -> None:
     """Wait like `wait_for`, and print the job ids if the wait is interrupted or fails.
 
     The user has not seen the ids yet. The jobs keep running, so submitting them again would run them twice.
     """
-    go_on = f"{jobs.id} {'goes' if len(jobs) == 1 else 'go'} on: `penstock job wait {jobs.id}`"
+    continue_hint = f"{jobs.id} {'goes' if len(jobs) == 1 else 'go'} on: `penstock job wait {jobs.id}`"
     try:
-        wait_for(client, [jobs], jobs.id, options, meanwhile)
+        wait_for(client, [jobs], jobs.id, options, on_poll)
     except PenstockError as error:
         if not isinstance(error, NotFound):  # The jobs of a deleted queue do not go on.
-            error.hint = f"{go_on}; {error.hint}" if error.hint else go_on
+            error.hint = f"{continue_hint}; {error.hint}" if error.hint else continue_hint
         raise
     except (KeyboardInterrupt, SystemExit):  # Ctrl-C or SIGTERM.
-        output.note(go_on)
+        output.note(continue_hint)
         raise

@@ -68,44 +68,45 @@ def retry(
 
     needs = {name: wanted.pop(name) for name in ("cores", "memory", "time_limit")}
     statuses = statuses_of("dead" if status is None else status)
-    is_usual = statuses == {"dead"} and not changes_of(**needs)
+    is_default_retry = statuses == {"dead"} and not changes_of(**needs)
     has_filter = any(value is not None for value in wanted.values())
     is_all |= status is not None and not has_filter and not any("/" in id for id in ids)
     queue = searched_queue(ids, is_all, wanted)
     if limit is not None and not is_all:
         raise InvalidArgument("limit is given without --all", "retry the jobs of a smaller range or time")
+
     with options.connect() as client:
         if queue is not None:
-            if is_all and is_usual:
-                again = client.retry_dead(queue, limit=limit, fresh=fresh)
+            if is_all and is_default_retry:
+                retried = client.retry_dead(queue, limit=limit, fresh=fresh)
             else:
-                again = _found(client, queue, statuses, limit, wanted).retry(fresh=fresh, status=statuses, **needs)
-            row = {"queue": queue, "retried": len(again), "retried_as": again.id or None}
+                retried = _found(client, queue, statuses, limit, wanted).retry(fresh=fresh, status=statuses, **needs)
+            row = {"queue": queue, "retried": len(retried), "retried_as": retried.id or None}
             output.one(row | times_of(wanted), options.json)
-            if not again:
+            if not retried:
                 note_reading_limit(client, queue, options.json)
             return OK
 
         def retry_one(id: str) -> dict[str, Any]:
             jobs = client.job_array(id)
-            if len(jobs) == 1 and is_usual:
+            if len(jobs) == 1 and is_default_retry:
                 return {"id": id, "retried_as": jobs.latest()[0].retry(fresh=fresh).id}
-            again = jobs.retry(fresh=fresh, status=statuses, **needs)
-            if not again and len(jobs) == 1:
+            retried = jobs.retry(fresh=fresh, status=statuses, **needs)
+            if not retried and len(jobs) == 1:
                 job = jobs.latest()[0]
                 hint = "give its status with --status, once it is dead, done or cancelled"
                 raise InvalidArgument(f"job {job.id} is {job.status()}, not {' or '.join(sorted(statuses))}", hint)
-            if not again:
+            if not retried:
                 output.note(f"{id}: nothing was retried, since none of these jobs is {' or '.join(sorted(statuses))}")
-            return {"id": id, "retried_as": again.id or None}
+            return {"id": id, "retried_as": retried.id or None}
 
         return for_each(options, ids, retry_one)
 
 
-def _found(client: Client, queue: str, statuses: set[str], limit: int | None, wanted: dict[str, Any]) -> JobArray:
+def _found(client: Client, queue: str, statuses: set[str], limit: int | None, filters: dict[str, Any]) -> JobArray:
     """Return the oldest `limit` jobs of a queue that have one of the statuses and match the filters."""
     from ...client.types.job_ids import spans_of
 
-    arrays = [client.jobs(queue, status=status, **wanted) for status in statuses]
+    arrays = [client.jobs(queue, status=status, **filters) for status in statuses]
     offsets = sorted(offset for array in arrays for offset in array._all_offsets())
     return client._array(queue, spans_of(offsets[:limit]))

@@ -38,11 +38,11 @@ PAGE: Final = 8  # The number of jobs in the first request to each queue when se
 
 def filter_options(function: Decorated) -> Decorated:
     """Add the search filters, except --status, to a command. The command collects them as `**wanted`."""
-    since = "Only jobs submitted since this time, such as 15m or 2030-01-31T10:00."
+    since_help = "Only jobs submitted since this time, such as 15m or 2030-01-31T10:00."
     flags = [
         click.option("--task", help="Only jobs of this task, or calls of this function."),
         click.option("--submitter", help="Only jobs submitted by this user or client. Part of the name is enough."),
-        click.option("--since", type=moment, metavar="TIME", help=since),
+        click.option("--since", type=moment, metavar="TIME", help=since_help),
         click.option("--until", type=moment, metavar="TIME", help="Only jobs submitted before this time."),
         click.option("--text", help="Only jobs with this text in their arguments or in their error."),
         click.option("--tenant", help="Only jobs of this tenant."),
@@ -52,11 +52,11 @@ def filter_options(function: Decorated) -> Decorated:
 
 def ids_or_queue(function: Decorated) -> Decorated:
     """Add the arguments that select jobs either by id, or by a queue plus filters or --all."""
-    ids = click.argument("ids", nargs=-1, callback=_named, metavar="ID...|QUEUE")
-    every = click.option(
+    ids_argument = click.argument("ids", nargs=-1, callback=_named, metavar="ID...|QUEUE")
+    all_option = click.option(
         "--all", "is_all", is_flag=True, help="Select every job in QUEUE that this command applies to."
     )
-    return decorated(function, [ids, lambda command: filter_options(command), every])
+    return decorated(function, [ids_argument, lambda command: filter_options(command), all_option])
 
 
 def dead_of_queue(function: Decorated) -> Decorated:
@@ -73,19 +73,20 @@ def dead_of_queue(function: Decorated) -> Decorated:
     return run
 
 
-def _named(ctx: click.Context, param: click.Parameter, words: tuple[str, ...]) -> tuple[str, ...]:
+def _named(ctx: click.Context, param: click.Parameter, arguments: tuple[str, ...]) -> tuple[str, ...]:
     """Return the job ids or the queue name that the user gave. At least one is required unless --queue is given."""
-    if not words and not ctx.params.get("queue"):
+    if not arguments and not ctx.params.get("queue"):
         raise click.MissingParameter(ctx=ctx, param=param)
-    return ids_of(ctx, param, words)
+    return ids_of(ctx, param, arguments)
 
 
-def searched_queue(ids: Sequence[str], is_all: bool, wanted: Mapping[str, Any]) -> str | None:
+def searched_queue(ids: Sequence[str], is_all: bool, filters: Mapping[str, Any]) -> str | None:
     """Return the queue to search, or None if `ids` are job ids. Raise InvalidArgument if the selection is ambiguous."""
     queues = [id for id in ids if "/" not in id]
-    has_filter = any(value is not None for value in wanted.values())
+    has_filter = any(value is not None for value in filters.values())
     if is_all and has_filter:
         raise InvalidArgument("--all cannot be used with a filter", "leave one of them out")
+
     is_search = is_all or has_filter
     if not queues and not is_search:
         return None
@@ -107,9 +108,11 @@ def note_reading_limit(client: Client, queue: str | None, as_json: bool) -> None
         output.note(f"no job was found, but {limit}")
 
 
-def times_of(wanted: Mapping[str, Any]) -> dict[str, int]:
+def times_of(filters: Mapping[str, Any]) -> dict[str, int]:
     """Return --since and --until as timestamps, so that the output shows how they were interpreted."""
-    return {f"{name}_ms": moment_ms(wanted[name], name) for name in ("since", "until") if wanted.get(name) is not None}
+    return {
+        f"{name}_ms": moment_ms(filters[name], name) for name in ("since", "until") if filters.get(name) is not None
+    }
 
 
 @click.command(name="list", cls=ReadCommand)
@@ -151,33 +154,40 @@ def list_jobs(
       penstock job list render --task frame --text harbour
       penstock job list render --sort memory --limit 10
     """
-    found = 0
+    found_count = 0
     with options.reading() as client:
         wanted["arguments"] = options.json
-        most = limit + 1 if sort is None else OFFSET_MAX  # Fetch one extra job to find out whether there are more.
+        fetch_limit = (
+            limit + 1 if sort is None else OFFSET_MAX
+        )  # Fetch one extra job to find out whether there are more.
 
         def find(count: int, filters: dict[str, Any]) -> Iterator[JobRow]:
             if queue is None:
                 return _rows_of_all(client, oldest, count, filters)
             return _rows(client, queue, oldest, count, filters, count)
 
-        rows = find(most, wanted)
+        rows = find(fetch_limit, wanted)
         if sort is not None:
             rows = _worst(rows, sort, limit + 1)
 
-        def counted() -> Iterator[dict[str, Any]]:
-            nonlocal found
+        def format_rows() -> Iterator[dict[str, Any]]:
+            nonlocal found_count
             for row in rows:
-                found += 1
-                if found <= limit:
+                found_count += 1
+                if found_count <= limit:
                     yield _fields(row) if options.json else _cells(row, sort is not None)
 
-        output.rows(counted(), COLUMNS if sort is None else SORTED_COLUMNS, options.json, spare=SPARE)
-        if not found and wanted["status"] == JobStatus.FAILED and any(find(1, wanted | {"status": JobStatus.DEAD})):
+        output.rows(format_rows(), COLUMNS if sort is None else SORTED_COLUMNS, options.json, spare=SPARE)
+        if (
+            not found_count
+            and wanted["status"] == JobStatus.FAILED
+            and any(find(1, wanted | {"status": JobStatus.DEAD}))
+        ):
             output.note("no job is waiting for a retry, but some have failed for good: list them with --status dead")
-        elif not found:
+        elif not found_count:
             note_reading_limit(client, queue, options.json)
-    if found > limit:
+
+    if found_count > limit:
         output.note(f"there are more jobs than these {limit}: list them with --limit, such as --limit {10 * limit}")
 
 
@@ -185,16 +195,18 @@ def _worst(rows: Iterator[JobRow], sort: str, limit: int) -> Iterator[JobRow]:
     """Return the jobs with the longest duration or the most memory. Jobs without that value are left out."""
     now = time.time()
 
-    def value(row: JobRow) -> float | None:
+    def sort_value(row: JobRow) -> float | None:
         if sort == "memory":
             return None if row.run is None else row.run.memory_bytes
         return row._times(now if row.status == JobStatus.RUNNING else None)[1]
 
-    return iter(nlargest(limit, (row for row in rows if value(row) is not None), key=lambda row: value(row) or 0))
+    return iter(
+        nlargest(limit, (row for row in rows if sort_value(row) is not None), key=lambda row: sort_value(row) or 0)
+    )
 
 
 def _rows(
-    client: Client, queue: str, oldest: bool, limit: int, wanted: dict[str, Any], page_size: int
+    client: Client, queue: str, oldest: bool, limit: int, filters: dict[str, Any], page_size: int
 ) -> Iterator[JobRow]:
     """Yield up to `limit` matching jobs of a queue.
 
@@ -203,7 +215,7 @@ def _rows(
     after = None
     while limit:
         page_size = min(page_size, limit, ITEMS_MAX)
-        page = client.search_jobs(queue, newest=not oldest, limit=page_size, after=after, **wanted)
+        page = client.search_jobs(queue, newest=not oldest, limit=page_size, after=after, **filters)
         yield from page.jobs
         limit = limit - len(page.jobs)
         after = page.next
@@ -212,44 +224,48 @@ def _rows(
             return
 
 
-def _rows_of_all(client: Client, oldest: bool, limit: int, wanted: dict[str, Any]) -> Iterator[JobRow]:
+def _rows_of_all(client: Client, oldest: bool, limit: int, filters: dict[str, Any]) -> Iterator[JobRow]:
     """Return the matching jobs of all queues that the caller may read, merged by submission time."""
-    used = [each for each in client.overview().queues.values() if each.kind == QUEUE and each.published]
-    if len(used) > QUEUES_MAX:
-        output.note(f"there are {len(used)} queues; these are the jobs of the {QUEUES_MAX} with the most work")
-        used = nlargest(QUEUES_MAX, used, key=lambda each: (each.published - each.settled, each.published))
+    used_queues = [counts for counts in client.overview().queues.values() if counts.kind == QUEUE and counts.published]
+    if len(used_queues) > QUEUES_MAX:
+        output.note(f"there are {len(used_queues)} queues; these are the jobs of the {QUEUES_MAX} with the most work")
+        used_queues = nlargest(
+            QUEUES_MAX, used_queues, key=lambda counts: (counts.published - counts.settled, counts.published)
+        )
 
-    left_out: list[str] = []
+    denied_queues: list[str] = []
 
     def rows_of(queue: str) -> Iterator[JobRow]:
         try:
             with suppress(NotFound):  # The queue was just deleted.
-                yield from _rows(client, queue, oldest, limit, wanted, PAGE)
+                yield from _rows(client, queue, oldest, limit, filters, PAGE)
         except PermissionDenied as denied:  # The user may see this queue's statistics but not its jobs.
-            if not left_out:
+            if not denied_queues:
                 output.note(f"some jobs are left out: {denied}")
-            left_out.append(queue)
+            denied_queues.append(queue)
 
-    return merge(*(rows_of(each.name) for each in used), key=lambda row: row.submitted_at or 0.0, reverse=not oldest)
+    return merge(
+        *(rows_of(counts.name) for counts in used_queues), key=lambda row: row.submitted_at or 0.0, reverse=not oldest
+    )
 
 
 def _fields(row: JobRow) -> dict[str, Any]:
     """Return a job's row for --json, plus the `offset` and `error` fields that Penstock's first release printed."""
-    failed = row.status in (JobStatus.FAILED, JobStatus.DEAD)
+    has_failed = row.status in (JobStatus.FAILED, JobStatus.DEAD)
     fields: dict[str, Any] = output.jsonable(row)
-    return {**fields, "offset": int(row.id.rpartition("/")[2]), "error": row.reason if failed else None}
+    return {**fields, "offset": int(row.id.rpartition("/")[2]), "error": row.reason if has_failed else None}
 
 
 def _cells(row: JobRow, is_sorted: bool = False) -> dict[str, Any]:
     """Return a job's row for text output. In a sorted list, a running job shows how long it has run so far."""
-    (begun, ran) = row._times(time.time() if is_sorted and row.status == JobStatus.RUNNING else None)
+    (started_at, ran_s) = row._times(time.time() if is_sorted and row.status == JobStatus.RUNNING else None)
     run = row.run
     cells: dict[str, Any] = output.jsonable(row)
     return cells | {
         "task": row.call or row.task,
         "submitted": output.time_of(None if row.submitted_at is None else round(row.submitted_at * 1000)),
-        "waited": _between(row.submitted_at, begun),
-        "ran": _between(0, ran),
+        "waited": _between(row.submitted_at, started_at),
+        "ran": _between(0, ran_s),
         "memory": run and run.memory_bytes and size_text(run.memory_bytes) + " (over)" * run.over_memory,
         "cpu": run and _between(0, run.cpu_seconds),
         "progress": None if row.progress is None else f"{row.progress:.0%} {row.text or ''}".rstrip(),

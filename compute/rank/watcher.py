@@ -51,27 +51,30 @@ LOOK_S = 0.1
 ASKED_S = 1.0
 
 
-def become_rank(settings: LinkSettings, launcher: int) -> None:
+def become_rank(settings: LinkSettings, launcher_pid: int) -> None:
     """Fork the watcher and the rank. Only the rank's process returns, with its environment set up.
 
-    `launcher` is the pid of the MPI launcher on this host.
+    `launcher_pid` is the pid of the MPI launcher on this host.
     """
     # The supervisor also receives these signals, and shuts down cleanly.
-    for number in (signal.SIGTERM, *WARNINGS):
-        signal.signal(number, signal.SIG_IGN)
-    # Only this process keeps the pipe's write end open, so the watcher sees `started` become readable when it exits.
-    started, alive = os.pipe()
-    if watcher := os.fork():
-        _, status = os.waitpid(watcher, 0)
+    for signal_number in (signal.SIGTERM, *WARNINGS):
+        signal.signal(signal_number, signal.SIG_IGN)
+
+    # Only this process keeps the pipe's write end open, so `exit_reader` becomes readable when this process exits.
+    exit_reader, exit_writer = os.pipe()
+    if watcher_pid := os.fork():
+        _, status = os.waitpid(watcher_pid, 0)
         os._exit(os.waitstatus_to_exitcode(status) % 256)
-    os.close(alive)
+    os.close(exit_writer)
     os.setsid()
-    theirs, ours = os.pipe()
-    if rank := os.fork():
-        os.close(theirs)
-        os._exit(Watcher(settings, launcher, started, rank, ours).run())
-    os.close(ours)
-    with open(theirs, "rb") as pipe:
+
+    env_reader, env_writer = os.pipe()
+    if rank_pid := os.fork():
+        os.close(env_reader)
+        os._exit(Watcher(settings, launcher_pid, exit_reader, rank_pid, env_writer).run())
+
+    os.close(env_writer)
+    with open(env_reader, "rb") as pipe:
         variables = pipe.read()
     if not variables:
         os._exit(1)  # The watcher has exited.
@@ -83,17 +86,19 @@ def become_rank(settings: LinkSettings, launcher: int) -> None:
 class Watcher:
     """Relays frames between one MPI rank and a supervisor on another host, and reports how the rank exits.
 
-    `launcher` is the pid of mpiexec on this host. `started` is a descriptor that becomes readable when the process that
-    mpiexec started has exited. `rank` is the pid of the rank's process, which reads its environment variables from
-    `pipe`.
+    `launcher_pid` is the pid of mpiexec on this host. `exit_reader` is a descriptor that becomes readable when the
+    process that mpiexec started has exited. `rank_pid` is the pid of the rank's process, which reads its environment
+    variables from the pipe `env_writer`.
     """
 
-    def __init__(self, settings: LinkSettings, launcher: int, started: int, rank: int, pipe: int) -> None:
+    def __init__(
+        self, settings: LinkSettings, launcher_pid: int, exit_reader: int, rank_pid: int, env_writer: int
+    ) -> None:
         self._silence_s = settings.silence_s
-        self._launcher = launcher
-        self._started = started
-        self._rank = rank
-        self._pipe = pipe
+        self._launcher = launcher_pid
+        self._started = exit_reader
+        self._rank = rank_pid
+        self._pipe = env_writer
         # The pool's settings, with `folder` pointing to this watcher's own temporary directory.
         self._pool: PoolSettings | None = None
         self._cancel_flags: CancelFlags | None = None
@@ -104,28 +109,31 @@ class Watcher:
         self._status: int | None = None
         self._is_starting = True
         self._files: set[str] = set()  # The files that MPI created before the rank became ready.
+
         self._selector = DefaultSelector()
-        self._selector.register(started, EVENT_READ, self._launcher_ended)
-        self._rank_end = ChildEnd(rank)
+        self._selector.register(exit_reader, EVENT_READ, self._launcher_ended)
+        self._rank_end = ChildEnd(rank_pid)
         self._selector.register(self._rank_end, EVENT_READ, self._rank_ended)
+
         self._link = Link(settings.endpoint, self._silence_s, self._selector, self._receive, new_keys(), settings.key)
         self._link.send(settings.secret.encode(), socket.gethostname().encode())
 
     def run(self) -> int:
         """Watch the rank until it exits, and return its exit code (128 + N if it was killed by signal N)."""
-        beat_s = self._silence_s / BEATS
-        next_s = time.monotonic() + beat_s
+        heartbeat_interval_s = self._silence_s / BEATS
+        next_heartbeat_s = time.monotonic() + heartbeat_interval_s
         while self._status is None:
-            wait_s = min(next_s, self._kill_s) - time.monotonic()
+            wait_s = min(next_heartbeat_s, self._kill_s) - time.monotonic()
             if self._is_starting:
                 self._files |= mpi_files.files_of([self._launcher, self._rank])
                 wait_s = min(wait_s, LOOK_S)
             for key, _ in self._selector.select(wait_s):
                 key.data()
+
             now_s = time.monotonic()
-            if now_s >= next_s:
+            if now_s >= next_heartbeat_s:
                 self._link.send(Frame(Kind.ALIVE).encode())
-                next_s = now_s + beat_s
+                next_heartbeat_s = now_s + heartbeat_interval_s
             if now_s >= self._kill_s:
                 self._kill()
             elif now_s >= self._heard_s + self._silence_s and not self._killed and self._kill_s == math.inf:
@@ -134,11 +142,13 @@ class Watcher:
                 if not self._is_starting and self._status is None:
                     give_notice(self._rank)
                     self._kill_s += CLEANUP_S
+
         stack = "" if self._pool is None else take_stacks({0: self._pool.stack_file(self._rank)}).get(0, "")
         if self._status:  # After a clean exit, the other ranks still need their files, and MPI removes them.
             mpi_files.remove(self._files)
         if self._pool is not None:
             shutil.rmtree(self._pool.folder, ignore_errors=True)
+
         end = RankEnd(self._status, not self._killed or self._status != -signal.SIGKILL, stack)
         self._link.send(Frame(Kind.RANK_ENDED, payload=pack(end)).encode())
         if self._status and not self._killed:
@@ -153,6 +163,7 @@ class Watcher:
             return
         frame = frame_of(parts[0])
         self._heard_s = time.monotonic()
+
         match frame.kind:
             case Kind.START:
                 self._start(RankStart(*unpack(frame.payload)))
@@ -179,30 +190,34 @@ class Watcher:
 
     def _start(self, start: RankStart) -> None:
         """Create the rank's local files, and send it the environment variables that it is waiting for."""
-        folder = Path(tempfile.mkdtemp(prefix=FOLDER_PREFIX))
+        directory = Path(tempfile.mkdtemp(prefix=FOLDER_PREFIX))
         pool = PoolSettings.from_environment()
         # Each host has its own monotonic clock, so convert the deadlines.
-        later_s = time.monotonic() - start.monotonic_s
-        ending = Ending(*(each_s + later_s for each_s in pool.ending))
-        self._pool = pool = replace(pool, folder=str(folder), ending=ending)
+        clock_offset_s = time.monotonic() - start.monotonic_s
+        ending = Ending(*(deadline_s + clock_offset_s for deadline_s in pool.ending))
+        self._pool = pool = replace(pool, folder=str(directory), ending=ending)
+
         self._cancel_flags = flags = CancelFlags.create(pool.cancel_file)
-        for each in WARNINGS:
-            signal.signal(each, lambda number, frame: flags.announce_warning(number, time.monotonic()))
+        for warning_signal in WARNINGS:
+            signal.signal(warning_signal, lambda number, frame: flags.announce_warning(number, time.monotonic()))
+
         pool.write_code(start.code)
         listener = socket.socket(socket.AF_UNIX)
         listener.bind(pool.ranks_socket)
         listener.listen()
         self._selector.register(listener, EVENT_READ, lambda: self._accept(listener))
+
         variables = {VARIABLE: pool.to_text()}
         threads = share_cores(os.environ, int(os.environ.get("MPI_LOCALNRANKS", os.cpu_count() or 1)))
         variables |= {name: value for name, value in threads.items() if name not in os.environ}
         for name, text in start.host_files.items():
-            (folder / name).write_text(text)
-            variables[name] = str(folder / name)
+            (directory / name).write_text(text)
+            variables[name] = str(directory / name)
         if start.token is not None:
-            token = folder / "token"
-            token.write_text(start.token)
-            variables["PENSTOCK_TOKEN_FILE"] = str(token)
+            token_file = directory / "token"
+            token_file.write_text(start.token)
+            variables["PENSTOCK_TOKEN_FILE"] = str(token_file)
+
         with open(self._pipe, "w") as pipe:
             pipe.write(json.dumps(variables))
 
@@ -237,12 +252,14 @@ class Watcher:
         self._status = os.waitstatus_to_exitcode(os.waitpid(self._rank, 0)[1])
 
     def _report_silence(self) -> None:
-        here = socket.gethostname()
-        where = self._link.endpoint
+        hostname = socket.gethostname()
+        endpoint = self._link.endpoint
         if self._pool is None:
             hint = "if this host cannot reach that address, start the pool with another `--address`"
-            text = f"{here}: the pool does not answer at {where}; {hint}"
+            text = f"{hostname}: the pool does not answer at {endpoint}; {hint}"
         else:
-            text = f"{here}: the pool at {where} has been silent for {self._silence_s:g} s: stopping this MPI rank"
+            text = (
+                f"{hostname}: the pool at {endpoint} has been silent for {self._silence_s:g} s: stopping this MPI rank"
+            )
         with suppress(OSError):  # stderr is closed if the launcher has exited.
             sys.stderr.write(f"{text}\n")

@@ -40,6 +40,7 @@ class FailureLog:
         """Log a failed attempt of a job. `reason` has the form "ErrorType: message"."""
         if not log.isEnabledFor(logging.ERROR) or not self._admits((task, reason.partition(":")[0])):
             return
+
         id = f"{job.queue}/{job.offset}"
         extra = {"job_id": id, "task": task, "attempt": job.attempt}
         # Keep this record out of the job's own log, because the broker stores the error with the job anyway.
@@ -62,10 +63,12 @@ class FailureLog:
             now_s = time.monotonic()
             if now_s >= self._until_s:
                 self._until_s, self._logged, self._kinds = now_s + FLOOD_S, 0, set()
+
             if self._logged < FLOOD_MAX or (kind not in self._kinds and self._logged < FLOOD_MAX + KINDS_MAX):
                 self._logged += 1
                 self._kinds.add(kind)
                 return True
+
             self._left_out += 1
             if self._left_out == 1:
                 timer = threading.Timer(self._until_s - now_s, self.flush)
@@ -75,7 +78,7 @@ class FailureLog:
             return False
 
 
-def _tell_sentry(message: str, raised: object, extra: dict[str, Any]) -> None:
+def _tell_sentry(message: str, exc_info: object, extra: dict[str, Any]) -> None:
     """Report a job failure to Sentry, unless the Sentry SDK already reports error log records.
 
     Before version 3, the SDK did that by default.
@@ -83,11 +86,13 @@ def _tell_sentry(message: str, raised: object, extra: dict[str, Any]) -> None:
     sentry = sys.modules["sentry_sdk"]
     if not hasattr(sentry, "get_client"):  # sentry_sdk is older than version 2
         return
-    of_logging = sentry.get_client().get_integration("logging")
-    if getattr(of_logging, "_event_handler", None) or getattr(of_logging, "_handler", None):
+
+    logging_integration = sentry.get_client().get_integration("logging")
+    if getattr(logging_integration, "_event_handler", None) or getattr(logging_integration, "_handler", None):
         return
-    if raised is not None:
-        sentry.capture_exception(raised, extras=extra)
+
+    if exc_info is not None:
+        sentry.capture_exception(exc_info, extras=extra)
     else:  # group all crashes of one task into one Sentry issue
         kind = message.split(": ")[1]
         sentry.capture_message(message, "error", extras=extra, fingerprint=["penstock", extra["task"], kind])

@@ -67,5 +67,6 @@ def end_child(error: BaseException | None) -> NoReturn:
     elif error is not None:
         traceback.print_exception(error)
         code = 128 + signal.SIGINT if isinstance(error, KeyboardInterrupt) else 1
+
     flush_output()
     os._exit(code & 0xFF)

@@ -94,6 +94,7 @@ def around_worker(function: F) -> F:
 def _register(function: Any, decorator: str, parameters: tuple[str, ...]) -> None:
     name = getattr(function, "__name__", "hook")
     example = f"write `@penstock.{decorator}` above `def {name}({', '.join(parameters)}):` with one `yield` in its body"
+
     inner = inspect.unwrap(function) if callable(function) else None
     if not (inspect.isgeneratorfunction(inner) or inspect.isasyncgenfunction(inner)):
         raise InvalidArgument(f"{decorator} got {shown(function)}, which is not a generator function", example)
@@ -103,11 +104,11 @@ def _register(function: Any, decorator: str, parameters: tuple[str, ...]) -> Non
         raise InvalidArgument(f"{name} does not take the arguments of an {decorator} hook", example) from None
 
     def open(*arguments: Any) -> Any:
-        made = function(*arguments)
-        if inspect.isasyncgen(made):
-            return asynccontextmanager(lambda: made)()
+        hook_result = function(*arguments)
+        if inspect.isasyncgen(hook_result):
+            return asynccontextmanager(lambda: hook_result)()
         # A function that is already decorated with `@contextmanager` returns a context manager, which is used as it is.
-        return contextmanager(lambda: made)() if inspect.isgenerator(made) else made
+        return contextmanager(lambda: hook_result)() if inspect.isgenerator(hook_result) else hook_result
 
     registered.append(Hook(function, open, not parameters))
 
@@ -146,6 +147,7 @@ class Hooks:
                 else:
                     self.of_job.append(hook)
             self._adopted += 1
+
         self.context = copy_context()
 
     def close(self) -> None:
@@ -161,13 +163,14 @@ class Hooks:
         hooks = self.of_job if hooks is None else hooks
         if not hooks:
             return function()
+
         with _named(hooks[0]), self._synchronous(hooks[0].open(job)):
             try:
                 return self.call(job, function, hooks[1:])
             except BaseException as error:
-                raised = error
+                task_error = error
                 raise
-        raise raised  # a hook suppressed the error, but the job still has no result
+        raise task_error  # a hook suppressed the error, but the job still has no result
 
     async def acall(
         self, job: CurrentJob, function: Callable[[], Awaitable[T]], hooks: Sequence[Hook] | None = None
@@ -176,6 +179,7 @@ class Hooks:
         hooks = self.of_job if hooks is None else hooks
         if not hooks:
             return await function()
+
         with _named(hooks[0]):
             async with AsyncExitStack() as stack:
                 manager = hooks[0].open(job)
@@ -186,9 +190,9 @@ class Hooks:
                 try:
                     return await self.acall(job, function, hooks[1:])
                 except BaseException as error:
-                    raised = error
+                    task_error = error
                     raise
-        raise raised
+        raise task_error
 
     def _synchronous(self, manager: Any) -> Any:
         if not hasattr(manager, "__aenter__"):
@@ -245,13 +249,14 @@ class _InLoop:
             self._entered.set_exception(error)
             return
         self._entered.set_result(copy_context())
+
         try:
             try:
-                raised = await asyncio.shield(asyncio.wrap_future(self._leaving))
+                exc_info = await asyncio.shield(asyncio.wrap_future(self._leaving))
             # An asyncio timeout inside the hook has fired. Pass the cancellation to the hook's `__aexit__`.
             except asyncio.CancelledError as error:
-                raised = type(error), error, error.__traceback__
-            self._left.set_result(await self._manager.__aexit__(*raised))
+                exc_info = type(error), error, error.__traceback__
+            self._left.set_result(await self._manager.__aexit__(*exc_info))
         except BaseException as error:
             self._left.set_exception(error)
 

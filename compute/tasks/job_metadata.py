@@ -58,24 +58,27 @@ class BatchMetadata(NamedTuple):
     def cut(self, first: int, end: int) -> BatchMetadata:
         """Return the metadata of the jobs from index `first` up to, but not including, index `end`."""
         spans: list[Span] = []
-        place = 0
+        span_start = 0
         for offset, count, attempt, lease, published_ms, failures in self.spans:
-            low = max(first, place)
-            high = min(end, place + count)
+            low = max(first, span_start)
+            high = min(end, span_start + count)
             if low < high:
-                spans.append((offset + low - place, high - low, attempt, lease, published_ms, failures))
-            place += count
+                spans.append((offset + low - span_start, high - low, attempt, lease, published_ms, failures))
+            span_start += count
+
         is_shared = self.headers is None or len(self.headers) == 1
         headers = self.headers if is_shared else (self.headers or [])[first:end]
         return BatchMetadata(self.queue, spans, headers, self.last, self.harmless)
 
     def with_needs(self, needs: Needs) -> BatchMetadata:
         """Return the metadata as if the jobs had been submitted with these needs."""
-        return self._replace(headers=[{**(each or {}), NEEDS: [*needs]} for each in self.headers or [None]])
+        return self._replace(
+            headers=[{**(job_headers or {}), NEEDS: [*needs]} for job_headers in self.headers or [None]]
+        )
 
     def each(self) -> Iterator[JobMetadata]:
-        given = self.headers or [None]
-        headers = iter(given) if len(given) > 1 else repeat(given[0])
+        header_entries = self.headers or [None]
+        headers = iter(header_entries) if len(header_entries) > 1 else repeat(header_entries[0])
         for first, count, attempt, lease, published_ms, failures in self.spans:
             # This builds the tuples without any Python code per job, which matters for tiny jobs.
             fields = zip(

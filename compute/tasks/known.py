@@ -54,7 +54,8 @@ def register(task: AnyTask) -> None:
     _known.setdefault(task.queue, {})[task.name] = task
     if not task.named:
         key = task.queue, task.name
-        _unnamed[key] = [*(each for each in _unnamed.get(key, ()) if each()), ref(task)]
+        _unnamed[key] = [*(task_ref for task_ref in _unnamed.get(key, ()) if task_ref()), ref(task)]
+
     comparing.remember_sources(_globals_of(task))
     decoders[task.queue] = partial(decoders_of, task.queue)
     other_code.watch(task.queue, partial(_compare, task.queue))
@@ -63,14 +64,14 @@ def register(task: AnyTask) -> None:
 @contextmanager
 def remembering_tasks() -> Iterator[None]:
     """Forget the tasks that the block defines, and restore the tasks that they have replaced."""
-    before = {queue: dict(tasks) for queue, tasks in _known.items()}, dict(_unnamed)
+    snapshot = {queue: dict(tasks) for queue, tasks in _known.items()}, dict(_unnamed)
     try:
         yield
     finally:
         _known.clear()
         _unnamed.clear()
-        _known.update(before[0])
-        _unnamed.update(before[1])
+        _known.update(snapshot[0])
+        _unnamed.update(snapshot[1])
 
 
 def known_tasks(queue: str) -> Mapping[str, AnyTask]:
@@ -81,17 +82,24 @@ def known_tasks(queue: str) -> Mapping[str, AnyTask]:
 def find_task(queue: str, name: str) -> AnyTask | None:
     """Return the task that a job names with its name or its full name, or None if this process lacks it."""
     tasks = known_tasks(queue)
-    every = (task for short in [*tasks] for task in _alive(queue, short) if full_name(task) == name)
-    return tasks.get(name) or next(every, None)
+    full_name_matches = (
+        task for short_name in [*tasks] for task in _alive(queue, short_name) if full_name(task) == name
+    )
+    return tasks.get(name) or next(full_name_matches, None)
 
 
 def decoders_of(queue: str) -> dict[str, Any]:
     """Return the decoders of a queue's tasks by each unambiguous name that their jobs may carry, or "" for no name."""
     tasks = dict(known_tasks(queue))
-    found = {name: task._unpack for name, task in tasks.items() if job_name(task) == name}
-    if len(tasks) == len(found) == 1:
-        (found[""],) = found.values()
-    return {it: task._unpack for name in tasks for task in _alive(queue, name)[::-1] if (it := full_name(task))} | found
+    by_job_name = {name: task._unpack for name, task in tasks.items() if job_name(task) == name}
+    if len(tasks) == len(by_job_name) == 1:
+        (by_job_name[""],) = by_job_name.values()
+    return {
+        qualified_name: task._unpack
+        for name in tasks
+        for task in _alive(queue, name)[::-1]
+        if (qualified_name := full_name(task))
+    } | by_job_name
 
 
 def full_name(task: AnyTask) -> str | None:
@@ -104,44 +112,63 @@ def job_name(task: AnyTask) -> str:
     """Return the task name for the jobs of a task, or "" if no name tells it from a namesake."""
     if task.named or len(_unnamed.get((task.queue, task.name), ())) < 2 or _is_stub(task):
         return str(task.name)
-    own = _variable_of(task)
+
+    variable = _variable_of(task)
     home = task._home
     name = str(task.name)
-    for other in _alive(task.queue, task.name):
-        is_outdated = other._home.run is not other._home.namespace.get("__spec__")
-        if other.function == task.function or is_outdated or _is_stub(other) or not (theirs := _variable_of(other)):
+
+    for namesake in _alive(task.queue, task.name):
+        is_outdated = namesake._home.run is not namesake._home.namespace.get("__spec__")
+        if (
+            namesake.function == task.function
+            or is_outdated
+            or _is_stub(namesake)
+            or not (other_variable := _variable_of(namesake))
+        ):
             continue
-        is_sibling = other._home.namespace is home.namespace and other._home.run is home.run
-        if is_sibling and _code_of(other) is _code_of(task) and (own is None or own == theirs or "<locals>" in own):
+        is_sibling = namesake._home.namespace is home.namespace and namesake._home.run is home.run
+        if (
+            is_sibling
+            and _code_of(namesake) is _code_of(task)
+            and (variable is None or variable == other_variable or "<locals>" in variable)
+        ):
             return ""
-        if own is not None and not (own == theirs and _is_same_module(home.namespace, other._home.namespace)):
-            name = f"{comparing.import_name(home.namespace)}.{own}"
+        if variable is not None and not (
+            variable == other_variable and _is_same_module(home.namespace, namesake._home.namespace)
+        ):
+            name = f"{comparing.import_name(home.namespace)}.{variable}"
     return name
 
 
 def _alive(queue: str, name: str) -> list[AnyTask]:
-    return [task for each in reversed(_unnamed.get((queue, name), ())) if (task := each())]
+    return [task for task_ref in reversed(_unnamed.get((queue, name), ())) if (task := task_ref())]
 
 
 def _variable_of(task: AnyTask) -> str | None:
     """Return the variable of its home that holds a task, or else the qualified name of the task's function."""
     namespace = task._home.namespace
-    qualified = str(getattr(task, "__qualname__", task.name))
-    is_plain = "<locals>" not in qualified and _globals_of(task) is namespace and not inspect.ismethod(task.function)
-    if is_plain and (namespace.get(qualified, task) is task or "__file__" not in namespace):
-        return qualified
+    qualified_name = str(getattr(task, "__qualname__", task.name))
+    is_top_level = (
+        "<locals>" not in qualified_name and _globals_of(task) is namespace and not inspect.ismethod(task.function)
+    )
+    if is_top_level and (namespace.get(qualified_name, task) is task or "__file__" not in namespace):
+        return qualified_name
+
     # Compare the functions, because pools may copy a task. Notebooks keep old values in variables such as `_`.
     for name, value in [*namespace.items()]:
         if type(value) is type(task) and value.function is task.function and name.strip("_0123456789"):
             return str(name)
+
     # Code that `exec` runs, such as a worker of pytest-xdist, has a name but no spec.
     is_imported = namespace.get("__spec__") is not None and namespace.get("__name__") != "__main__"
-    return qualified if is_plain or (is_imported and task._home.run is namespace.get("__spec__")) else None
+    return qualified_name if is_top_level or (is_imported and task._home.run is namespace.get("__spec__")) else None
 
 
-def _is_same_module(one: Mapping[str, Any], other: Mapping[str, Any]) -> bool:
-    files = {_real_path(path) if (path := each.get("__file__")) else id(each) for each in (one, other)}
-    return len(files) == 1 or comparing.import_name(one) == comparing.import_name(other)
+def _is_same_module(first: Mapping[str, Any], second: Mapping[str, Any]) -> bool:
+    files = {
+        _real_path(path) if (path := namespace.get("__file__")) else id(namespace) for namespace in (first, second)
+    }
+    return len(files) == 1 or comparing.import_name(first) == comparing.import_name(second)
 
 
 def _globals_of(task: AnyTask) -> dict[str, Any]:
@@ -160,10 +187,11 @@ def _is_stub(task: AnyTask) -> bool:
 @lru_cache(maxsize=1_000)
 def _is_empty(code: CodeType) -> bool:
     """Return whether a function does nothing, or only raises a built-in exception."""
-    for before, step in pairwise(dis.get_instructions(code)):
-        value = {"RETURN_VALUE": before, "RETURN_CONST": step}.get(step.opname)
-        if "FAST" in step.opname or (value and not ("CONST" in value.opname and value.argval is None)):
+    for previous, instruction in pairwise(dis.get_instructions(code)):
+        value = {"RETURN_VALUE": previous, "RETURN_CONST": instruction}.get(instruction.opname)
+        if "FAST" in instruction.opname or (value and not ("CONST" in value.opname and value.argval is None)):
             return False
+
     are_errors = all(name.endswith(("Error", "Exception")) and hasattr(builtins, name) for name in code.co_names)
     return are_errors and not code.co_freevars
 

@@ -33,12 +33,14 @@ def store(connection: Connection, job: JobMetadata, buffers: Sequence[Buffer], m
     size = parts.size_of(buffers)
     files = files_of(connection)
     has_warned = False
+
     if not parts.has_values(connection):
         return None
     if files is None and size > connection.session.max_body:
         raise too_large("the value", size, connection.session.max_body)
     if files is not None and not files.is_durable:
         _wait_for_reader(files, size)
+
     while True:
         try:
             deadline = Patience(PATIENCE_S) if may_give_up and files is None else Deadline(None)
@@ -49,6 +51,7 @@ def store(connection: Connection, job: JobMetadata, buffers: Sequence[Buffer], m
             is_hopeless = isinstance(error, StorageFull) and files is not None and not files.is_durable
             if is_hopeless or (isinstance(error, NotFound) and not error.message.startswith(MISSING)):
                 raise
+
             if not has_warned:
                 sys.stderr.write(f"penstock: job {job.queue}/{job.offset} waits to store its value: {error}\n")
                 has_warned = True
@@ -62,6 +65,7 @@ def stored(
     # Each attempt has its own id, because a worker that has lost its lease may still be writing.
     id = f"{(yield from parts.owner_of(connection))}/{files.new_name(buffers) if files else os.urandom(16).hex()}"
     args = {"queue": job.queue, "id": id, "size": size, "job": [job.offset, job.lease]}
+
     try:
         if files is None:
             yield from parts.send(connection, args, buffers)
@@ -76,12 +80,12 @@ def stored(
 
 def _wait_for_reader(files: Files, size: int) -> None:
     """Wait while the disk is short of space, and the program keeps freeing some by reading earlier results."""
-    seen = None
-    end_s = 0.0
+    previous_names = None
+    deadline_s = 0.0
     while files.room_bytes() < size:
-        if (names := {*os.listdir(files.directory)}) != seen:
-            seen = names
-            end_s = time.monotonic() + DRAIN_S
-        if time.monotonic() > end_s:
+        if (names := {*os.listdir(files.directory)}) != previous_names:
+            previous_names = names
+            deadline_s = time.monotonic() + DRAIN_S
+        if time.monotonic() > deadline_s:
             return
         time.sleep(LOOK_S)

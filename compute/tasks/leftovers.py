@@ -30,21 +30,21 @@ async def end_steps(steps: Collection[asyncio.Task[Any]], may_finish: bool) -> N
     A step that is cut in two may leave its work half done, and is not saved. So a short step may finish first.
     """
     try:
-        if may_finish and (late := (await asyncio.wait(steps, timeout=FINISH_S))[1]):
-            sys.stderr.write(CUT.format(len(late), FINISH_S))
+        if may_finish and (unfinished := (await asyncio.wait(steps, timeout=FINISH_S))[1]):
+            sys.stderr.write(CUT.format(len(unfinished), FINISH_S))
     finally:
-        if cancelled := [each for each in steps if each.cancel()]:
+        if cancelled := [step for step in steps if step.cancel()]:
             await asyncio.wait(cancelled, timeout=CLEANUP_S)
 
 
 def run_job(runner: asyncio.Runner, job: Coroutine[Any, Any, T]) -> T:
     """Run a job alone in the loop, and warn once of each leftover. Cancelling those would end shared connections."""
     loop = runner.get_loop()
-    before = asyncio.all_tasks(loop)
+    earlier_tasks = asyncio.all_tasks(loop)
     try:
         return runner.run(job, context=copy_context())
     finally:
-        for task in asyncio.all_tasks(loop) - before:
+        for task in asyncio.all_tasks(loop) - earlier_tasks:
             coroutine = task.get_coro()
             if inspect.iscoroutine(coroutine) and not task.cancelling() and coroutine.__qualname__ not in _warned:
                 _warned.add(coroutine.__qualname__)

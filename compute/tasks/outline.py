@@ -62,4 +62,5 @@ def _list_parameters(
         rules = RuleText(user_modules)
         rules.add_value(task.validate)
         parameters.append(Parameter(VALIDATOR, True, compute_digest(str(rules))))
+
     return parameters

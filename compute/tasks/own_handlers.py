@@ -31,23 +31,25 @@ _handler_in_c: Final = ctypes.PYFUNCTYPE(ctypes.c_size_t, ctypes.c_int)(("PyOS_g
 
 
 class HandlerWatch:
-    """Finds the handlers, in Python or in C, that differ from the worker's `own`. Create it in the main thread."""
+    """Finds the handlers, in Python or in C, that differ from `worker_handler`. Create it in the main thread."""
 
-    def __init__(self, own: Handler) -> None:
-        signal.signal(signal.SIGTERM, own)  # This reveals the C function that is behind all handlers in Python.
-        self._usual = (signal.SIG_DFL, signal.SIG_IGN, own, _handler_in_c(signal.SIGTERM))
-        self.noted_s = dict.fromkeys(map(int, NOTICES), -math.inf)  # when `own` last got each signal
+    def __init__(self, worker_handler: Handler) -> None:
+        signal.signal(
+            signal.SIGTERM, worker_handler
+        )  # This reveals the C function that is behind all handlers in Python.
+        self._usual = (signal.SIG_DFL, signal.SIG_IGN, worker_handler, _handler_in_c(signal.SIGTERM))
+        self.noted_s = dict.fromkeys(map(int, NOTICES), -math.inf)  # when `worker_handler` last got each signal
         self._sampled_s = 0.0
 
     def look(self, calls: Sequence[Running]) -> None:
         now_s = time.monotonic()
-        before_s = max(self._sampled_s, now_s - meter.running_s)
+        previous_sample_s = max(self._sampled_s, now_s - meter.running_s)
         if calls:
             for number in _WATCHED:
                 is_foreign = signal.getsignal(number) not in self._usual or _handler_in_c(number) not in self._usual
-                if is_foreign or (number in NOTICES and now_s - before_s > BLIND_S):
+                if is_foreign or (number in NOTICES and now_s - previous_sample_s > BLIND_S):
                     for call in calls:
-                        call.handled_since_s = {number: before_s, **(call.handled_since_s or {})}
+                        call.handled_since_s = {number: previous_sample_s, **(call.handled_since_s or {})}
                         call.handles_signals |= is_foreign
         self._sampled_s = now_s
 
@@ -57,11 +59,17 @@ class HandlerWatch:
             self.look([call])
         if (since_s := call.handled_since_s) is None:
             return
+
         time.sleep(min(HELD_MAX_S, HELD_SHARE * (time.monotonic() - max(call.checked_s, min(since_s.values())))))
-        call.checked_s, (number, at_s) = time.monotonic(), pool_stop.warning()
+        call.checked_s, (number, warned_s) = time.monotonic(), pool_stop.warning()
         if not call.handles_signals:
-            since_s = {each: s for each, s in since_s.items() if self.noted_s.get(each, -math.inf) < s}
-        is_warned = at_s > since_s.get(number, math.inf)
+            since_s = {
+                signal_number: start_s
+                for signal_number, start_s in since_s.items()
+                if self.noted_s.get(signal_number, -math.inf) < start_s
+            }
+
+        is_warned = warned_s > since_s.get(number, math.inf)
         if pool_stop.deadline_s() < math.inf and (is_warned or signal.SIGTERM in since_s):
             call.interrupt("the job may have handled a signal by stopping early")
         elif is_warned:

@@ -43,21 +43,33 @@ class Parameters:
         self.converted: set[str] = set()  # The arguments that a wrapper may turn into the annotated type.
         self.all = _without_first(self._of(function), skip)
         if positional is not None and self.is_wrapped:
-            self.all = [_optional(each) if each.default is each.empty else each for each in self.all]
-        self.places = [each for each in self.all if each.kind in _BY_POSITION]
-        rest, others = _starred(self.all)
+            self.all = [
+                _optional(parameter) if parameter.default is parameter.empty else parameter for parameter in self.all
+            ]
+
+        self.places = [parameter for parameter in self.all if parameter.kind in _BY_POSITION]
+        args_name, kwargs_name = _starred(self.all)
         # The key of the values of `*args` in a job's body. With `**kwargs`, the bare name could also be a keyword.
-        self.rest = f"*{rest}" if rest and others else rest
-        self.takes_names = not (self.is_wrapped or rest or any(each.kind is each.POSITIONAL_ONLY for each in self.all))
+        self.rest = f"*{args_name}" if args_name and kwargs_name else args_name
+        self.takes_names = not (
+            self.is_wrapped or args_name or any(parameter.kind is parameter.POSITIONAL_ONLY for parameter in self.all)
+        )
+
         wrappers = self._wrappers if positional is None else []
-        self._needs_positions = positional or any(each.needs_positions for each in wrappers)
-        self._is_unclear = any(each.needs_positions and each.needs_names for each in wrappers)
-        self.sees_form = any(each.sees_form or (each.keys and positional) for each in self._wrappers)
+        self._needs_positions = positional or any(wrapper.needs_positions for wrapper in wrappers)
+        self._is_unclear = any(wrapper.needs_positions and wrapper.needs_names for wrapper in wrappers)
+        self.sees_form = any(wrapper.sees_form or (wrapper.keys and positional) for wrapper in self._wrappers)
         self.guesses_positions = self._needs_positions and positional is None
-        by_name = positional is False or any(each.needs_names and not each.needs_positions for each in wrappers)
-        keys = {key for each in wrappers for key in each.keys}
-        # The arguments from this place on are passed by name, because a wrapper looks for one of them in `kwargs`.
-        self._limit = next((at for at, p in enumerate(self.places) if by_name or p.name in keys), len(self.places))
+
+        needs_names = positional is False or any(
+            wrapper.needs_names and not wrapper.needs_positions for wrapper in wrappers
+        )
+        keys = {key for wrapper in wrappers for key in wrapper.keys}
+        # The arguments from this index on are passed by name, because a wrapper looks for one of them in `kwargs`.
+        self._limit = next(
+            (index for index, parameter in enumerate(self.places) if needs_names or parameter.name in keys),
+            len(self.places),
+        )
 
     def split(self, arguments: Mapping[str, Any], count: Any = None) -> tuple[list[Any], dict[str, Any], str]:
         """Return the positional and the keyword arguments of a call, and a warning or "".
@@ -66,78 +78,100 @@ class Parameters:
         """
         named = dict(arguments)
         values = []
-        rest = named.pop(self.rest, ()) if self.rest else ()
-        given = [at for at, each in enumerate(self.places, 1) if each.name in named]
+        star_args = named.pop(self.rest, ()) if self.rest else ()
+        given_positions = [position for position, parameter in enumerate(self.places, 1) if parameter.name in named]
+
         if type(count) is not int or not (count or self.guesses_positions):
             count = len(self.places) if self._needs_positions and not self._is_unclear else 0
-        wanted = max((at for at in given if at <= count), default=0)
-        least = max((at for at in given if self.places[at - 1].kind is Parameter.POSITIONAL_ONLY), default=0)
-        for each in self.places[: None if rest else max(least, min(wanted, self._limit))]:
-            if each.name not in named and (each.default is _SUPPLIED or each.default is each.empty):
+        preferred_count = max((position for position in given_positions if position <= count), default=0)
+        required_count = max(
+            (position for position in given_positions if self.places[position - 1].kind is Parameter.POSITIONAL_ONLY),
+            default=0,
+        )
+
+        for parameter in self.places[: None if star_args else max(required_count, min(preferred_count, self._limit))]:
+            if parameter.name not in named and (parameter.default is _SUPPLIED or parameter.default is parameter.empty):
                 break
-            values.append(named.pop(each.name, each.default))
+            values.append(named.pop(parameter.name, parameter.default))
+
         warning = ""
         if self.guesses_positions:
-            if len(values) < wanted or (self._is_unclear and given):
+            if len(values) < preferred_count or (self._is_unclear and given_positions):
                 warning = UNCLEAR
-            elif given and not values:
+            elif given_positions and not values:
                 warning = KEYWORDS
-            elif self.rest and named and not (self.places or rest):
+            elif self.rest and named and not (self.places or star_args):
                 warning = UNNAMED
-        return [*values, *rest], named, warning
+        return [*values, *star_args], named, warning
 
     def _of(self, function: Any) -> list[Parameter]:
         """Return the parameters of a callable, and record what its wrappers need."""
         inner = inner_of(function)
         body = body_of(function)
         if inner is None:
-            found = [*signature_of(function).parameters.values()]
-            if body is not None and (body.__closure__ or body is not function) and _starred(found)[0]:
+            parameters = [*signature_of(function).parameters.values()]
+            if body is not None and (body.__closure__ or body is not function) and _starred(parameters)[0]:
                 # It may be a wrapper without `functools.wraps`.
-                itself = {} if body is function else {body.__code__.co_varnames[0]: function}
-                code = WrapperCode(body, *_starred(found), None, itself)
+                attributes = {} if body is function else {body.__code__.co_varnames[0]: function}
+                code = WrapperCode(body, *_starred(parameters), None, attributes)
                 self._wrappers += [code] if code.forwards else []
-            return found
+            return parameters
+
         try:
-            found, inherited = self._of(inner), signature_of(inner)
+            parameters, inherited = self._of(inner), signature_of(inner)
         except ValueError:  # A compiled function has no signature, but its wrapper may declare one.
             return [*signature_of(function).parameters.values()]
+
         if type(function) is MethodType or isinstance(function, partial):
             if not self.is_wrapped:
                 return [*signature_of(function).parameters.values()]
             if not isinstance(function, partial):
-                return _without_first(found, 1)
-            found = _without_first(found, len(function.args))
-            first = next((at for at, each in enumerate(found) if each.name in function.keywords), len(found))
-            found = [_optional(each) if each.name in function.keywords else each for each in found]
-            return found[:first] + [_keyword(each) for each in found[first:] if each.kind is not each.VAR_POSITIONAL]
-        self.is_wrapped = True
-        found = found if body is None else self._through(function, body, inner, found)
-        declared = signature_of(function) if hasattr(function, "__signature__") else inherited
-        return found if _outline(declared) == _outline(inherited) else [*declared.parameters.values()]
+                return _without_first(parameters, 1)
+            parameters = _without_first(parameters, len(function.args))
+            first_keyword = next(
+                (index for index, parameter in enumerate(parameters) if parameter.name in function.keywords),
+                len(parameters),
+            )
+            parameters = [
+                _optional(parameter) if parameter.name in function.keywords else parameter for parameter in parameters
+            ]
+            return parameters[:first_keyword] + [
+                _keyword(parameter)
+                for parameter in parameters[first_keyword:]
+                if parameter.kind is not parameter.VAR_POSITIONAL
+            ]
 
-    def _through(self, wrapper: Any, body: Any, inner: Any, found: list[Parameter]) -> list[Parameter]:
-        """Return the parameters of a wrapper whose wrapped function has the parameters `found`."""
+        self.is_wrapped = True
+        parameters = parameters if body is None else self._through(function, body, inner, parameters)
+        declared = signature_of(function) if hasattr(function, "__signature__") else inherited
+        return parameters if _outline(declared) == _outline(inherited) else [*declared.parameters.values()]
+
+    def _through(self, wrapper: Any, body: Any, inner: Any, parameters: list[Parameter]) -> list[Parameter]:
+        """Return the parameters of a wrapper whose wrapped function has the parameters `parameters`."""
         # A copy has none of the attributes with which a wrapper imitates the signature of another function.
-        bare = type(body)(body.__code__, {}, None, body.__defaults__, body.__closure__)
-        bare.__kwdefaults__ = body.__kwdefaults__
-        own = [*signature_of(bare).parameters.values()]
+        bare_copy = type(body)(body.__code__, {}, None, body.__defaults__, body.__closure__)
+        bare_copy.__kwdefaults__ = body.__kwdefaults__
+        wrapper_parameters = [*signature_of(bare_copy).parameters.values()]
+
         attributes = getattr(wrapper, "__dict__", {})
-        args, kwargs = _starred(own)
+        args, kwargs = _starred(wrapper_parameters)
         if body is type(wrapper).__call__:
-            attributes = {**attributes, own[0].name: wrapper}
-            own = _without_first(own, 1)
+            attributes = {**attributes, wrapper_parameters[0].name: wrapper}
+            wrapper_parameters = _without_first(wrapper_parameters, 1)
         elif body is not wrapper:  # `wrapt` calls wrapper(wrapped, instance, args, kwargs).
-            if len(own) < 4:
-                return found
-            attributes = {own[0].name: inner}
-            args = own[2].name
-            kwargs = own[3].name
-            own = []
+            if len(wrapper_parameters) < 4:
+                return parameters
+            attributes = {wrapper_parameters[0].name: inner}
+            args = wrapper_parameters[2].name
+            kwargs = wrapper_parameters[3].name
+            wrapper_parameters = []
+
         code = WrapperCode(body, args, kwargs, inner, attributes)
         if body.__globals__.get("__name__") in ("unittest.mock", "mock.mock"):  # `patch` appends its mocks to `args`.
             patches = getattr(wrapper, "patchings", ())
-            code.needs_positions = any(p.new is body.__globals__["DEFAULT"] and not p.attribute_name for p in patches)
+            code.needs_positions = any(
+                patch.new is body.__globals__["DEFAULT"] and not patch.attribute_name for patch in patches
+            )
         if library_of(body) == "decorator" and not inspect.getclosurevars(body).nonlocals.get("kwsyntax"):
             self._wrappers = []  # This library gives every call the same form.
             code.needs_positions = code.needs_names = code.sees_form = False
@@ -146,31 +180,45 @@ class Parameters:
             code.needs_positions = False
             code.needs_names = True
         self._wrappers.append(code)
-        annotations = {each.name: each.annotation for each in found}
-        mine = {p.name: p.replace(annotation=annotations.get(p.name, p.empty)) for p in own if p.kind not in _STARRED}
+
+        annotations = {parameter.name: parameter.annotation for parameter in parameters}
+        declared = {
+            p.name: p.replace(annotation=annotations.get(p.name, p.empty))
+            for p in wrapper_parameters
+            if p.kind not in _STARRED
+        }
         if library_of(body) == "pydantic":
             self.converted.update(annotations)
         elif code.passed is not None:
-            self.converted |= mine.keys() - code.passed
-        first = [each for each in mine.values() if each.kind in _BY_POSITION]
-        passed = {each.name for each in _without_first(found, code.leading)} if args or kwargs else set()
-        extra = sorted({*filter(None, code.consumed), *(code.keys & annotations.keys())} - passed - mine.keys())
-        found = [
+            self.converted |= declared.keys() - code.passed
+
+        positional = [parameter for parameter in declared.values() if parameter.kind in _BY_POSITION]
+        passed_names = (
+            {parameter.name for parameter in _without_first(parameters, code.leading)} if args or kwargs else set()
+        )
+        extra_names = sorted(
+            {*filter(None, code.consumed), *(code.keys & annotations.keys())} - passed_names - declared.keys()
+        )
+        parameters = [
             _optional(p) if p.name in code.supplied or (code.adds_unknown and p.default is p.empty) else p
-            for p in found
-            if p.name in passed or p.name in mine
+            for p in parameters
+            if p.name in passed_names or p.name in declared
         ]
-        if kwargs and not args and all(p.name in annotations or p.default is not p.empty for p in first):
-            mine = {name: _keyword(each) for name, each in mine.items()}
+
+        if kwargs and not args and all(p.name in annotations or p.default is not p.empty for p in positional):
+            declared = {name: _keyword(parameter) for name, parameter in declared.items()}
         # A job may give an argument by position even if the wrapper accepts it only by name.
-        keywords = {name for name, each in mine.items() if each.kind is each.KEYWORD_ONLY}
+        keywords = {name for name, parameter in declared.items() if parameter.kind is parameter.KEYWORD_ONLY}
         code.keys |= keywords
-        found = [mine.pop(p.name).replace(kind=p.kind) if p.name in keywords else p for p in found]
-        found = [*mine.values(), *(each for each in found if each.name not in mine)]
-        found += [Parameter(name, Parameter.KEYWORD_ONLY, default=_SUPPLIED) for name in extra if _is_name(name)]
-        if not all(map(_is_name, code.consumed)) and not _starred(found)[1]:
-            found.append(Parameter(kwargs or "kwargs", Parameter.VAR_KEYWORD))
-        return sorted(found, key=lambda each: max(each.kind, Parameter.POSITIONAL_OR_KEYWORD))
+        parameters = [declared.pop(p.name).replace(kind=p.kind) if p.name in keywords else p for p in parameters]
+
+        parameters = [*declared.values(), *(parameter for parameter in parameters if parameter.name not in declared)]
+        parameters += [
+            Parameter(name, Parameter.KEYWORD_ONLY, default=_SUPPLIED) for name in extra_names if _is_name(name)
+        ]
+        if not all(map(_is_name, code.consumed)) and not _starred(parameters)[1]:
+            parameters.append(Parameter(kwargs or "kwargs", Parameter.VAR_KEYWORD))
+        return sorted(parameters, key=lambda parameter: max(parameter.kind, Parameter.POSITIONAL_OR_KEYWORD))
 
 
 def signature_of(function: Callable[..., Any], follow_wrapped: bool = True) -> inspect.Signature:
@@ -186,17 +234,19 @@ def signature_of(function: Callable[..., Any], follow_wrapped: bool = True) -> i
 
 
 def _outline(signature: inspect.Signature) -> list[tuple[str, bool]]:
-    return [(name, each.default is each.empty) for name, each in signature.parameters.items()]
+    return [(name, parameter.default is parameter.empty) for name, parameter in signature.parameters.items()]
 
 
 def _starred(parameters: Sequence[Parameter]) -> tuple[str | None, str | None]:
     """Return the names of the parameters `*args` and `**kwargs`."""
-    names = {each.kind: each.name for each in parameters}
+    names = {parameter.kind: parameter.name for parameter in parameters}
     return names.get(Parameter.VAR_POSITIONAL), names.get(Parameter.VAR_KEYWORD)
 
 
 def _without_first(parameters: Sequence[Parameter], count: int) -> list[Parameter]:
-    return [each for at, each in enumerate(parameters) if at >= count or each.kind not in _BY_POSITION]
+    return [
+        parameter for index, parameter in enumerate(parameters) if index >= count or parameter.kind not in _BY_POSITION
+    ]
 
 
 def _optional(parameter: Parameter) -> Parameter:

@@ -29,17 +29,18 @@ class JobReport:
         self._lines: deque[str] = deque()
         self._size = 0
 
-    def add(self, progress: tuple[float, str] | None, lines: Iterable[str] = (), left_out: int = 0) -> None:
+    def add(self, progress: tuple[float, str] | None, lines: Iterable[str] = (), dropped_count: int = 0) -> None:
         """Merge a later report: its progress replaces the old progress, and its lines are appended."""
         if progress is not None:
             self.progress = progress
-        self.left_out += left_out
+        self.left_out += dropped_count
         for line in lines:
             self._lines.append(line)
             self._size += len(line.encode())
-        spared = 0
+
+        spared_count = 0
         while len(self._lines) > KEPT_LINES or self._size > KEPT_BYTES:
-            if self._lines[0].startswith(NOTE) and (spared := spared + 1) <= KEPT_NOTES:
+            if self._lines[0].startswith(NOTE) and (spared_count := spared_count + 1) <= KEPT_NOTES:
                 self._lines.rotate(-1)
             else:
                 self._size -= len(self._lines.popleft().encode())
@@ -59,8 +60,8 @@ class JobReport:
     @classmethod
     def unpack(cls, packed: Any) -> JobReport:
         report = cls()
-        progress, lines, left_out = packed
-        report.add(None if progress is None else (progress[0], progress[1]), lines, left_out)
+        progress, lines, dropped_count = packed
+        report.add(None if progress is None else (progress[0], progress[1]), lines, dropped_count)
         return report
 
 

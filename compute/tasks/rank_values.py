@@ -27,17 +27,23 @@ OF_STEP: Final = (
 
 def ranks_differ(comm: Any, step: str, value: Any) -> bool:
     """Compare a state, or the `partial` of a step, with the first rank's. All ranks must call this together."""
-    parts = [_digest(each) for each in (_given_to(value, comm) if step else _parts(value))]
+    local_digests = [_digest(part) for part in (_given_to(value, comm) if step else _parts(value))]
+
     text = "penstock: the first rank is waiting for the others: all ranks must call `save` and `step` together\n"
     timer = threading.Timer(QUIET_S, copy_context().run, (sys.stderr.write, text))
     timer.daemon = True
     if comm.Get_rank() == 0:
         timer.start()
+
     try:
-        digests = comm.allgather(parts)
+        digests = comm.allgather(local_digests)
     finally:
         timer.cancel()
-    return any(own not in (None, first) for each in digests for own, first in zip(each, digests[0], strict=False))
+    return any(
+        digest not in (None, first_digest)
+        for rank_digests in digests
+        for digest, first_digest in zip(rank_digests, digests[0], strict=False)
+    )
 
 
 def _parts(state: Any) -> list[Any]:
@@ -49,12 +55,12 @@ def _parts(state: Any) -> list[Any]:
 
 def _given_to(call: partial[Any], comm: Any) -> list[Any]:
     """Return the arguments and the enclosed variables of a step, and the rank if the step's code asks for it."""
-    given = [*call.args, *call.keywords.values()]
+    inputs = [*call.args, *call.keywords.values()]
     for cell in getattr(call.func, "__closure__", None) or ():
         with suppress(ValueError):  # The variable has no value yet.
-            given.append(cell.cell_contents)
+            inputs.append(cell.cell_contents)
     names = getattr(getattr(call.func, "__code__", None), "co_names", ())
-    return [comm.Get_rank() if {"rank", "Get_rank"} & {*names} else None, *given]
+    return [comm.Get_rank() if {"rank", "Get_rank"} & {*names} else None, *inputs]
 
 
 def _digest(value: Any) -> bytes | None:

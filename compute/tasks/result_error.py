@@ -27,8 +27,8 @@ class ResultError(TypeError):
 
 def unsendable(error: BaseException, hint: str = "") -> ResultError:
     """Return the error for a result whose conversion or serialization has raised `error`."""
-    words = words_of(error) if isinstance(error, InvalidArgument) else f"{type(error).__name__}: {words_of(error)}"
-    return ResultError(f"{DID_RUN}, but the result cannot be sent: {words}{hint}")
+    reason = words_of(error) if isinstance(error, InvalidArgument) else f"{type(error).__name__}: {words_of(error)}"
+    return ResultError(f"{DID_RUN}, but the result cannot be sent: {reason}{hint}")
 
 
 def result_error_in(error: BaseException | None) -> ResultError | None:
@@ -42,22 +42,23 @@ def result_error_in(error: BaseException | None) -> ResultError | None:
     return None
 
 
-def check_batch(task: str, answers: object, count: int) -> Sequence[Any]:
+def check_batch(task: str, results: object, count: int) -> Sequence[Any]:
     """Return what a batch task has returned for `count` jobs. Raises ResultError unless it has one result per job."""
     numpy = sys.modules.get("numpy")
-    if numpy and isinstance(answers, numpy.ndarray) and answers.ndim:
-        if len(answers) == count:
+    if numpy and isinstance(results, numpy.ndarray) and results.ndim:
+        if len(results) == count:
             # Records, dates and durations cannot be sent as NumPy scalars, so they stay arrays.
-            return [answers[row, ...] for row in range(count)] if answers.dtype.kind in "VMm" else [*answers]
-        got = f"an array of shape {answers.shape}"
-    elif isinstance(answers, list | tuple):
-        if len(answers) == count:
-            return answers
-        got = f"{len(answers)} results"
+            return [results[row, ...] for row in range(count)] if results.dtype.kind in "VMm" else [*results]
+        description = f"an array of shape {results.shape}"
+    elif isinstance(results, list | tuple):
+        if len(results) == count:
+            return results
+        description = f"{len(results)} results"
     else:
-        got = f"a {type(answers).__name__}"
-    example = next((f", such as {code}" for method, code in _CONVERSIONS if hasattr(type(answers), method)), "")
+        description = f"a {type(results).__name__}"
+
+    example = next((f", such as {code}" for method, code in _CONVERSIONS if hasattr(type(results), method)), "")
     raise ResultError(
-        f"{DID_RUN}, but batch task {task!r} returned {got} for {count} jobs: "
+        f"{DID_RUN}, but batch task {task!r} returned {description} for {count} jobs: "
         f"return a list or a NumPy array with one row for each job{example}"
     )

@@ -93,14 +93,14 @@ class JobOrigin:
         """A client for the broker, created on first use and reused for later jobs."""
         return self.connected(RETRY_FOR_S)
 
-    def connected(self, patience_s: float) -> Client:
-        """Return `client`, but wait at most `patience_s` for the first connection."""
+    def connected(self, timeout_s: float) -> Client:
+        """Return `client`, but wait at most `timeout_s` for the first connection."""
         from ...client import connect
 
         with self._lock:
             if self._client is None or self._pid != os.getpid():  # a task may fork
-                self._client = connect(self.endpoints, name=TASK_CLIENT, retry_for=patience_s)
-                if patience_s < RETRY_FOR_S:
+                self._client = connect(self.endpoints, name=TASK_CLIENT, retry_for=timeout_s)
+                if timeout_s < RETRY_FOR_S:
                     self._client._connection.retry_for(RETRY_FOR_S * 1000)
                 self._pid = os.getpid()
             return self._client
@@ -127,11 +127,11 @@ class JobOrigin:
 
         return self.read(lambda client: client._run(whole(job.queue, job.offset, body)))
 
-    def read(self, ask: Callable[[Client], T]) -> T:
-        """Return what `ask` reads from the broker, even if an outage outlasts the client's session."""
+    def read(self, request: Callable[[Client], T]) -> T:
+        """Return what `request` reads from the broker, even if an outage outlasts the client's session."""
         while True:
             try:
-                return ask(self.client)
+                return request(self.client)
             except SessionExpired:
                 time.sleep(FULL_PAUSE_S)
 
@@ -192,6 +192,7 @@ class SavedValues:
                 f"this attempt has done the step {name!r} already",
                 f"give each step its own name, such as f'{name} {{number}}'",
             )
+
         self._is_cut_off = self._may_have_stopped_early  # The step might work on incomplete data.
         self._check_cut_off()
         self._steps[name] = self.ends_seen
@@ -210,8 +211,8 @@ class SavedValues:
             with self._lock:
                 return None if (data := self._read(name)) is None else (data, self._types.entry(name, data))
 
-        found: Saved | None = self._on_first_rank(read)
-        return found
+        saved: Saved | None = self._on_first_rank(read)
+        return saved
 
     def value_of(self, saved: Saved) -> Any:
         """Rebuild what `find` or `save` has returned. Raises InvalidArgument if its class is unknown or has changed."""
@@ -226,17 +227,18 @@ class SavedValues:
     def _read(self, name: str) -> bytes | None:
         if self._is_new and name not in self._names:
             return None
-        if (here := self._origin.saved_here) is not None and name in here:
-            return here[name]
+        if (local_values := self._origin.saved_here) is not None and name in local_values:
+            return local_values[name]
+
         from ...client.connection.queue_ref import QueueRef  # These are imported late to keep startup fast.
         from ...client.large.stubs import saved_whole
 
         queue = self._queue = self._queue or QueueRef(self._job.queue)
 
-        def ask(client: Client) -> bytes | None:
+        def fetch(client: Client) -> bytes | None:
             return client._run(queue.tie(saved_whole(queue.name, self._job.offset, self._stored_name(name))))
 
-        data = self._origin.read(ask)
+        data = self._origin.read(fetch)
         self.is_used |= data is not None
         return data
 
@@ -244,12 +246,12 @@ class SavedValues:
         """Return the name under which the broker has a value. Each call of a block has its own names."""
         return name if self.call is None else f"{self.call}:{sha256(name.encode()).hexdigest()[:32]}"
 
-    def save(self, name: str, make: Callable[[], Any]) -> Saved:
-        """Call `make`, save its result under `name`, and return the packed result."""
+    def save(self, name: str, make_value: Callable[[], Any]) -> Saved:
+        """Call `make_value`, save its result under `name`, and return the packed result."""
         if self._comm is not None:  # The value may depend on a subprocess or a file of another rank.
             self._check_signals(self._comm)
             self._inputs(self._comm)
-        saved: Saved = self._on_first_rank(lambda: self._save(name, make()))
+        saved: Saved = self._on_first_rank(lambda: self._save(name, make_value()))
         self._names.add(name)
         return saved
 
@@ -276,14 +278,14 @@ class SavedValues:
         """Whether this is a call of a study that has ended, and the call has noticed that."""
         return self.ends_seen > 0 and self.is_of_study and pool_stop.deadline_s() < math.inf
 
-    def check_return(self, what: str, ends_seen_before: int = 0) -> None:
+    def check_return(self, subject: str, ends_seen_before: int = 0) -> None:
         """Refuse or warn about the value of a call or step that may have stopped early because of `ending`."""
         if self._may_have_stopped_early or self.ends_seen > ends_seen_before:
             self._is_cut_off = self._may_have_stopped_early
             fate = "the next run continues from the last save" if self._is_cut_off else "its result will be reused"
             sys.stderr.write(
-                f"penstock: {what} returned after it saw `ending`, and {fate}. If it stopped early, it must save its "
-                "position and raise penstock.Interrupted instead.\n"
+                f"penstock: {subject} returned after it saw `ending`, and {fate}. If it stopped early, it must save "
+                "its position and raise penstock.Interrupted instead.\n"
             )
         self._check_cut_off()
 
@@ -330,37 +332,41 @@ class SavedValues:
         self._check_cut_off()
         if name in self._steps:
             self.check_return(f"the step {name!r}", self._steps[name])
-        what = f"the step {name!r} did run, but its result" if name else "the state"
+
+        subject = f"the step {name!r} did run, but its result" if name else "the state"
         try:
             data, entry = self._types.pack(value)
         except InvalidArgument as error:
-            raise InvalidArgument(f"{what} cannot be saved: {error.message}", error.hint) from error
-        stored = self._as_stored(data, what)
+            raise InvalidArgument(f"{subject} cannot be saved: {error.message}", error.hint) from error
+        stored_data = self._as_stored(data, subject)
+
         if self.is_of_study and name not in self._names:
             from .study_checks import warn_of_changed_types  # Imported late to keep startup fast.
 
             warn_of_changed_types(value, self.value_of((data, entry)))
+
         self.check_files()  # This comes first, because the process may be killed right after the value is stored.
         self.keep_inputs(self._inputs())
         if entry or name in self._types.shapes:  # The types come first, so that no value is ever stored without them.
             with self._lock:
                 self._store(SAVED_TYPES, self._types.add(name, data, entry, self._read(name)))
-                self._store(name, stored)
+                self._store(name, stored_data)
         else:
-            self._store(name, stored)
+            self._store(name, stored_data)
         return data, entry
 
-    def _as_stored(self, data: bytes, what: str) -> bytes:
+    def _as_stored(self, data: bytes, subject: str) -> bytes:
         """Return a packed value, or its stub after storing it as a large value. Raises InvalidArgument."""
         if len(data) <= SAVED_BYTES or self._origin.saved_here is not None:
             return data
+
         try:
             ref = self._origin.store(self._job, [data], fits_inline=False)
         except TooLarge as error:
-            raise InvalidArgument(f"{what} cannot be saved: {error.message}", error.hint) from None
+            raise InvalidArgument(f"{subject} cannot be saved: {error.message}", error.hint) from None
         if ref is None:
             raise InvalidArgument(
-                f"{what} has {len(data)} bytes, and a broker before 0.5.0 saves at most {SAVED_BYTES}",
+                f"{subject} has {len(data)} bytes, and a broker before 0.5.0 saves at most {SAVED_BYTES}",
                 "write large data to a file, and save its path",
             )
         return pack_stub([ref])
@@ -372,11 +378,12 @@ class SavedValues:
         from ...client.connection.operations import save_value  # Imported late to keep startup fast.
 
         job = self._job
-        patience_s = 0.0
+        reclaim_deadline_s = 0.0
         name = self._stored_name(name)
         self.is_used = True
+
         while True:
-            asked_s = time.monotonic()
+            sent_s = time.monotonic()
             try:
                 self._origin.client._run(save_value(job.queue, job.offset, job.lease, name, data))
                 return
@@ -384,11 +391,11 @@ class SavedValues:
             except StorageFull:
                 time.sleep(FULL_PAUSE_S)
             except (LeaseLost, SessionExpired) as error:
-                if isinstance(error, SessionExpired) or time.monotonic() - asked_s > FULL_PAUSE_S:
-                    patience_s = time.monotonic() + RECLAIM_S
+                if isinstance(error, SessionExpired) or time.monotonic() - sent_s > FULL_PAUSE_S:
+                    reclaim_deadline_s = time.monotonic() + RECLAIM_S
                 if isinstance(error, LeaseLost) and self._is_cancelled():
                     raise LeaseLost(f"job {job.queue}/{job.offset} was cancelled, so it can save nothing") from None
-                if time.monotonic() >= patience_s:
+                if time.monotonic() >= reclaim_deadline_s:
                     raise
                 time.sleep(FULL_PAUSE_S)
 
@@ -399,23 +406,25 @@ class SavedValues:
         except (NotFound, PermissionDenied):  # The caller then raises the broker's more general error.
             return False
 
-    def _on_first_rank(self, act: Callable[[], Any]) -> Any:
+    def _on_first_rank(self, action: Callable[[], Any]) -> Any:
         if self._comm is None:
-            return act()
+            return action()
+
         error: BaseException | None = None
-        answer: tuple[Any, str] = (None, "")
+        outcome: tuple[Any, str] = (None, "")
         if self._comm.Get_rank() == 0:
             try:
-                answer = (act(), "")
+                outcome = (action(), "")
             # Do not raise yet, because the other ranks are waiting for the broadcast below.
             except BaseException as exception:
                 error = exception
-                answer = (None, f"{type(exception).__name__}: {exception}")
-        value, why = self._comm.bcast(answer, root=0)
+                outcome = (None, f"{type(exception).__name__}: {exception}")
+
+        value, failure_reason = self._comm.bcast(outcome, root=0)
         if error is not None:
             raise error
-        if why:
-            raise RuntimeError(f"the first rank has failed: {why}")
+        if failure_reason:
+            raise RuntimeError(f"the first rank has failed: {failure_reason}")
         return value
 
 

@@ -26,17 +26,21 @@ def warn_of_changed_types(value: Any, restored: Any) -> None:
     """Warn once for each type in `value` that its packed form does not keep. An executor's results keep all types."""
     pairs = [(value, restored)]
     while pairs:
-        before, after = pairs.pop()
-        if type(before) is not type(after):
-            _warn(type(before).__name__, type(after).__name__)
-        elif type(before).__name__ == "ndarray" and before.flags.f_contiguous and not after.flags.f_contiguous:
+        original, copy = pairs.pop()
+        if type(original) is not type(copy):
+            _warn(type(original).__name__, type(copy).__name__)
+        elif type(original).__name__ == "ndarray" and original.flags.f_contiguous and not copy.flags.f_contiguous:
             _warn("array in Fortran order", "an array in C order")
-        elif type(before) is dict:
-            pairs += zip(before.items(), after.items(), strict=False)
-        elif type(before) in (list, tuple):
-            pairs += zip(before, after, strict=False)
+        elif type(original) is dict:
+            pairs += zip(original.items(), copy.items(), strict=False)
+        elif type(original) in (list, tuple):
+            pairs += zip(original, copy, strict=False)
 
 
 @cache
-def _warn(before: str, after: str) -> None:
-    log.warning("a saved %s comes back as %s: convert it when you read it, or save pickle.dumps(value)", before, after)
+def _warn(original_type: str, restored_type: str) -> None:
+    log.warning(
+        "a saved %s comes back as %s: convert it when you read it, or save pickle.dumps(value)",
+        original_type,
+        restored_type,
+    )

@@ -45,6 +45,7 @@ class SubprocessWatch:
         self._warning = "", -math.inf  # The latest signal other than SIGTERM, and its time.
         self._warned: list[Running] = []  # The calls that had a subprocess at that time.
         self._is_watching = self._is_deaf = self._is_terminated = False
+
         self._handlers = HandlerWatch(self.note)
         if self._is_in_batch_job:
             Running.check_value = self._handlers.check
@@ -75,7 +76,7 @@ class SubprocessWatch:
             for call in self._warned:
                 call.signal = self._warning[0]
 
-    def _started(self, event: str, about: tuple[Any, ...]) -> None:
+    def _started(self, event: str, event_args: tuple[Any, ...]) -> None:
         if _calls() or not open_calls:
             self._note_start()
             self._is_watching = True
@@ -96,6 +97,7 @@ class SubprocessWatch:
         elif self._processes:
             self._alive_s = now_s
         self._processes = processes
+
         self._look_at_orphans(now_s)
         if (usage := _usage_of_children()) != self._usage:
             self._usage = usage
@@ -105,6 +107,7 @@ class SubprocessWatch:
             self._alive_s = now_s
         elif now_s > self._alive_s + APART_S:
             self._is_watching = self._is_deaf = False
+
         self._look_at_warning(*pool_stop.warning())
         self._look_at_handler()
         if self._is_deaf and self._is_in_batch_job and not self._is_terminated and pool_stop.deadline_s() < math.inf:
@@ -114,13 +117,16 @@ class SubprocessWatch:
         """Follow the processes that run in the background, as after `os.system("solver &")`."""
         if self._searched_s <= self._exit_s < now_s - APART_S / 2:
             self._searched_s, self._orphans = now_s, _orphans(self._is_in_batch_job)
-        if known := self._orphans:
-            self._alive_s, self._orphans = now_s, {it: start for it, start in known.items() if _start_of(it) == start}
-            if self._orphans != known:
+        if previous_orphans := self._orphans:
+            self._alive_s, self._orphans = (
+                now_s,
+                {pid: start for pid, start in previous_orphans.items() if _start_of(pid) == start},
+            )
+            if self._orphans != previous_orphans:
                 self._exit_s = now_s
 
     def _look_at_handler(self) -> None:
-        """Note whether the task handles SIGTERM itself. Only the stop of the pool shows that signal then."""
+        """Record whether the task handles SIGTERM itself. Only the stop of the pool shows that signal then."""
         self._is_deaf |= signal.getsignal(signal.SIGTERM) != self.note
 
     def _terminated(self) -> None:
@@ -132,10 +138,12 @@ class SubprocessWatch:
     def _hold(self) -> None:
         self._look()
         if self._is_in_batch_job:
-            held_s = HELD_MAX_S if self._is_deaf else HELD_SHARE * (self._alive_s - self._start_s)
-            time.sleep(max(0.0, self._alive_s + min(HELD_MAX_S, max(HELD_MIN_S, held_s)) - time.monotonic()))
+            delay_s = HELD_MAX_S if self._is_deaf else HELD_SHARE * (self._alive_s - self._start_s)
+            time.sleep(max(0.0, self._alive_s + min(HELD_MAX_S, max(HELD_MIN_S, delay_s)) - time.monotonic()))
             self._look()
-        for call in [each for each in self._warned if each in open_calls and not each.signal]:
+        for call in [
+            warned_call for warned_call in self._warned if warned_call in open_calls and not warned_call.signal
+        ]:
             call.distrust(f"{self._warning[0]} has reached a subprocess")
 
 
@@ -150,21 +158,26 @@ def _orphans(has_daemons: bool) -> dict[int, int]:
     A daemon leaves that group, and nothing shows who has started it. So `has_daemons` adds all of the user's programs
     that are younger than this process, and that one of its ancestors may have adopted.
     """
-    own = os.getpid()
-    found = {}
+    worker_pid = os.getpid()
+    start_by_pid = {}
     ancestors = [os.getppid()]
-    own_start = _start_of(own)
+    worker_start = _start_of(worker_pid)
     while has_daemons and (parent := system.parent_of(ancestors[-1])):
         ancestors.append(parent)
-    for pid in {*system.pids()} - {own}:
+
+    for pid in {*system.pids()} - {worker_pid}:
         with suppress(ProcessLookupError, PermissionError):
             os.kill(pid, 0)
             is_adopted = has_daemons and system.parent_of(pid) in ancestors
-            words = (word for it in (pid, os.getpgid(pid)) for word in system.command_line(it))
-            is_daemon = is_adopted and not any(map(_OF_POOLS.search, words))  # Other workers follow their own groups.
-            if (is_daemon or os.getpgid(pid) == own) and (start := _start_of(pid)) >= own_start:
-                found[pid] = start
-    return found
+            arguments = (
+                argument for process_id in (pid, os.getpgid(pid)) for argument in system.command_line(process_id)
+            )
+            is_daemon = is_adopted and not any(
+                map(_OF_POOLS.search, arguments)
+            )  # Other workers follow their own groups.
+            if (is_daemon or os.getpgid(pid) == worker_pid) and (start := _start_of(pid)) >= worker_start:
+                start_by_pid[pid] = start
+    return start_by_pid
 
 
 def _start_of(pid: int) -> int:

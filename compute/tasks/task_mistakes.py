@@ -44,8 +44,8 @@ def warn(task: Any, text: str) -> None:
 
 def warn_if_wrapped(task: Any) -> None:
     """Warn if the task's name in its module stands for a wrapper around the task, which jobs would bypass."""
-    found = getattr(sys.modules.get(task.__module__), "__dict__", {}).get(getattr(task, "__name__", ""), task)
-    if found is not task and inspect.unwrap(found, stop=lambda each: each is task) is task:
+    module_value = getattr(sys.modules.get(task.__module__), "__dict__", {}).get(getattr(task, "__name__", ""), task)
+    if module_value is not task and inspect.unwrap(module_value, stop=lambda function: function is task) is task:
         warn(task, "its jobs do not run the decorators above @task: put @task above all other decorators")
 
 
@@ -72,6 +72,7 @@ def _refuse_wrong_function(task: Any) -> None:
         raise _wrong(task, "name", task.name, f"give {SET_BY_CLIENTS[TASK].words}")
     if task.validate is not None and not callable(task.validate):
         raise _wrong(task, "validate", task.validate, "give a function")
+
     function = inspect.unwrap(task.function)
     if is_generator(task.function):
         raise InvalidArgument(
@@ -99,6 +100,7 @@ def _refuse_wrong_options(task: Any, job_options: Collection[str]) -> None:
         pack_options({"rate": task.rate})
     except InvalidArgument as error:
         raise _wrong(task, "rate", task.rate, error.hint) from error
+
     if task.ranks is not None and task.ranks != "all" and (not isinstance(task.ranks, int) or task.ranks < 1):
         raise InvalidArgument(f"task {task.name!r} has ranks={task.ranks!r}", 'give "all" or a positive integer')
     if type(task.concurrency) is not int or not 1 <= task.concurrency <= CONCURRENCY_MAX:
@@ -106,10 +108,11 @@ def _refuse_wrong_options(task: Any, job_options: Collection[str]) -> None:
             f"task {task.name!r} has concurrency={task.concurrency!r}", f"give a number from 1 to {CONCURRENCY_MAX}"
         )
     if task.concurrency > 1 and (task.batch or task.collective):
-        other = "batch=True" if task.batch else f"ranks={task.ranks!r}"
+        conflicting_option = "batch=True" if task.batch else f"ranks={task.ranks!r}"
         raise InvalidArgument(
-            f"task {task.name!r} has concurrency={task.concurrency} and {other}", "choose one of them"
+            f"task {task.name!r} has concurrency={task.concurrency} and {conflicting_option}", "choose one of them"
         )
+
     if unknown := task.job_options.keys() - job_options:
         from ...protocol.option_hints import explain_option  # Only errors need this table.
 
@@ -122,6 +125,7 @@ def _refuse_wrong_options(task: Any, job_options: Collection[str]) -> None:
             _ = pack_needs({name: value}) if name in NEED_OPTIONS else pack_properties({name: value})
         except InvalidArgument as error:
             raise _wrong(task, name, value, error.hint) from error
+
     if task.time_limit_s is not None and task.time_limit_s <= 0:
         raise InvalidArgument(f"task {task.name!r} has a time_limit of 0", "give a positive time, or None for no limit")
 

@@ -55,12 +55,14 @@ class ResultPacker:
         has_classes = self._converter.names_lost_class and self._converter.find_restorable_classes(result, "a result")
         if has_classes:
             readings.insert(0, MARKED_RESULT)
+
         plain, reading = convert_checked(result, self._converter, _WHERE, readings)
         data = values.pack_marked(plain)
         if reading is MARKED_RESULT:
             marked = add_soft_mark(data)
             if not self._converter.has_choice or self._keeps_classes(marked, result):
                 return marked
+
         if has_classes:
             self._warn_of_loss()
         return data
@@ -72,6 +74,7 @@ class ResultPacker:
         """
         if not self._converter.find_restorable_classes(result, "a result"):
             return data
+
         buffers = data.buffers if isinstance(data, InPieces) else [data]
         start = add_soft_mark(b"".join(buffers[:2]))  # These are the outermost header and the start of an item.
         if self._needs_trial and not self._keeps_classes(b"".join([start, *buffers[2:]]), result):
@@ -146,6 +149,7 @@ class Decoder:
         is_plain = not is_converted and not has_soft_mark and _can_be_marked(plain)
         if is_plain and not self._is_typed:
             return plain
+
         reading = JSON if is_plain else _WITHOUT_CLASSES
         if has_soft_mark:
             reading = MARKED_RESULT if is_converted else SOFTLY_MARKED_RESULT
@@ -183,7 +187,7 @@ class Decoder:
 
 def _decimal_or_enum(plain: Any, value: Any) -> Any:
     members = value if isinstance(value, set | frozenset) and value else [value]  # Some sets are sent as lists.
-    return value if all(isinstance(each, Decimal | Enum) for each in members) else plain
+    return value if all(isinstance(member, Decimal | Enum) for member in members) else plain
 
 
 def _unless_number(plain: Any, value: Any) -> Any:

@@ -38,8 +38,8 @@ def inner_of(function: Any) -> Any:
 
 def body_of(wrapper: Any) -> FunctionType | None:
     """Return the Python function that runs when `wrapper` is called, or None if it is compiled."""
-    found = wrapper, getattr(wrapper, "_self_wrapper", None), type(wrapper).__call__  # The second is for `wrapt`.
-    return next((each for each in found if type(each) is FunctionType), None)
+    candidates = wrapper, getattr(wrapper, "_self_wrapper", None), type(wrapper).__call__  # The second is for `wrapt`.
+    return next((candidate for candidate in candidates if type(candidate) is FunctionType), None)
 
 
 def is_async(function: Any) -> bool:
@@ -81,48 +81,59 @@ class WrapperCode:
         self.consumed: set[str | None] = set()  # The keys that it removes. None stands for a computed key.
         self.supplied: set[str] = set()  # The strings that may name an argument that it adds.
         self.adds_unknown = False  # Whether it may add other arguments too.
+
         self._inner = inner
         self._depth = depth
         self._flow = flow = Flow(body, inner, self._follow)
-        known = {**body.__globals__, **attributes}
+        namespace = {**body.__globals__, **attributes}
         for name, cell in zip(body.__code__.co_freevars, body.__closure__ or (), strict=True):
             with suppress(ValueError):  # The variable has no value yet.
-                known[name] = cell.cell_contents
-        steps = [*_steps(body.__code__, {args: "ARGS", kwargs: "KWARGS"}, known, attributes), *[Step("")] * 4]
-        tested = set()
-        flowing = [*steps]
-        for at, step in enumerate(steps):
-            before = steps[at - 1]
-            after = steps[at + 1 :]
-            if step.op in BOTH and "JUMP" in after[0].op and "_IF_" in after[0].op and "OR_POP" not in after[0].op:
-                tested.add(step.op)
-                flowing[at] = Step("VALUE", effect=1)
+                namespace[name] = cell.cell_contents
+
+        steps = [*_steps(body.__code__, {args: "ARGS", kwargs: "KWARGS"}, namespace, attributes), *[Step("")] * 4]
+        tested_variables = set()
+        flow_steps = [*steps]
+        for index, step in enumerate(steps):
+            previous = steps[index - 1]
+            following = steps[index + 1 :]
+            if (
+                step.op in BOTH
+                and "JUMP" in following[0].op
+                and "_IF_" in following[0].op
+                and "OR_POP" not in following[0].op
+            ):
+                tested_variables.add(step.op)
+                flow_steps[index] = Step("VALUE", effect=1)
             elif step.op == "ARGS":
-                self._note_additions(before, after)
+                self._note_additions(previous, following)
             elif step.op == "KWARGS":
-                if not self._reads_kwargs(before, after):
-                    flowing[at] = Step("VALUE", effect=1)
+                if not self._reads_kwargs(previous, following):
+                    flow_steps[index] = Step("VALUE", effect=1)
             elif inner is not None and step.value is inner:
-                self.leading = max(self.leading, _leading(after))
-            elif step.op == "VALUE" and before.op != "KWARGS":
+                self.leading = max(self.leading, _leading(following))
+            elif step.op == "VALUE" and previous.op != "KWARGS":
                 names = step.value if type(step.value) is tuple else [step.value]
                 self.supplied.update(name for name in names if type(name) is str)
-            elif step.op == "REBIND" or (step.op == "DICT_MERGE" and before.op != "KWARGS"):
+            elif step.op == "REBIND" or (step.op == "DICT_MERGE" and previous.op != "KWARGS"):
                 self.adds_unknown = True
 
-        flow.run(flowing)
+        flow.run(flow_steps)
         self._result = merged(flow.returned)
-        flow.use(*(each for each in flow.returned if not depth or each.holds != self._result.holds), as_key=True)
+        flow.use(*(value for value in flow.returned if not depth or value.holds != self._result.holds), as_key=True)
+
         ops = {step.op for step in steps}
         if not depth and len(ops & BOTH) == 1:
             flow.needs |= ops & BOTH
-        if "ARGS" in tested and not (depth or flow.makes_key or "ARGS" in flow.needs):  # as in `assert not args`
+        if "ARGS" in tested_variables and not (
+            depth or flow.makes_key or "ARGS" in flow.needs
+        ):  # as in `assert not args`
             flow.needs |= KWARGS
-        elif "ARGS" in tested and depth and "RAISE_VARARGS" in ops:
+        elif "ARGS" in tested_variables and depth and "RAISE_VARARGS" in ops:
             flow.needs |= BOTH
         if sys.version_info[:2] > _NEWEST or sys.implementation.name != "cpython" or ops - dis.opmap.keys() - _OWN:
             flow.use(Value(holds=BOTH))  # The instructions may mean anything, so the user is asked.
-        flow.makes_key |= bool(tested)
+        flow.makes_key |= bool(tested_variables)
+
         self.forwards = STAR_CALL in ops
         self.needs_positions = "ARGS" in flow.needs
         self.needs_names = "KWARGS" in flow.needs
@@ -130,51 +141,58 @@ class WrapperCode:
         self.passed = flow.passed
         self.keeps_order &= all(flow.in_order or [not self.needs_positions]) and args not in flow.replaced
 
-    def _follow(self, helper: FunctionType, given: Sequence[Value], is_spread: bool) -> Value | None:
+    def _follow(self, helper: FunctionType, arguments: Sequence[Value], is_spread: bool) -> Value | None:
         """Record what a function that gets both variables does. Return its result, or None if that is unknown."""
-        own = inspect.getargs(helper.__code__)
+        parameters = inspect.getargs(helper.__code__)
         count = helper.__code__.co_argcount
-        bound = dict(zip(own.args[:count], given, strict=False))
-        names = {each.holds: name for name, each in bound.items() if each.holds}
-        if self._depth == _DEPTH_MAX or not (is_spread or len(names) == sum(bool(each.holds) for each in given) == 2):
+        bound = dict(zip(parameters.args[:count], arguments, strict=False))
+        names = {value.holds: name for name, value in bound.items() if value.holds}
+        if self._depth == _DEPTH_MAX or not (
+            is_spread or len(names) == sum(bool(value.holds) for value in arguments) == 2
+        ):
             return None
-        args, kwargs = (own.varargs, own.varkw) if is_spread else (names[ARGS], names[KWARGS])
+
+        args, kwargs = (parameters.varargs, parameters.varkw) if is_spread else (names[ARGS], names[KWARGS])
         if is_spread:
-            self.keys.update(own.args[count:])
-            if len(given) >= count and not (args and kwargs):
+            self.keys.update(parameters.args[count:])
+            if len(arguments) >= count and not (args and kwargs):
                 self._flow.needs |= ARGS if args else KWARGS
-        known = {name: each.known for name, each in bound.items()}
-        code = WrapperCode(helper, args, kwargs, self._inner, known, self._depth + 1)
+
+        bound_values = {name: value.known for name, value in bound.items()}
+        code = WrapperCode(helper, args, kwargs, self._inner, bound_values, self._depth + 1)
         self.keys |= code.keys
         if code._flow.in_order:  # The helper calls `inner`.
-            shifts = code.leading or code.passed or (is_spread and len(given) != count)
+            shifts = code.leading or code.passed or (is_spread and len(arguments) != count)
             self._flow.in_order.append(code.keeps_order and not shifts)
         self._flow.needs |= code._flow.needs
         self._flow.makes_key |= code._flow.makes_key
         return code._result
 
-    def _note_additions(self, before: Step, after: Sequence[Step]) -> None:
+    def _note_additions(self, previous: Step, following: Sequence[Step]) -> None:
         """Record the arguments that one use of `args` adds."""
-        if before.op in ("LIST_EXTEND", "LIST_APPEND"):  # function(*others, *args)
+        if previous.op in ("LIST_EXTEND", "LIST_APPEND"):  # function(*others, *args)
             self.keeps_order = False
-        if any(step.op == "REBIND" for step in after[:3]) and (count := _length(before)):  # args = (session, *args)
+        if any(step.op == "REBIND" for step in following[:3]) and (
+            count := _length(previous)
+        ):  # args = (session, *args)
             self.leading = count
-        elif after[0].op == "LIST_EXTEND" and after[1].op not in ("LIST_TO_TUPLE", "CALL_INTRINSIC_1"):
+        elif following[0].op == "LIST_EXTEND" and following[1].op not in ("LIST_TO_TUPLE", "CALL_INTRINSIC_1"):
             self.adds_unknown = True  # function(*args, session)
 
-    def _reads_kwargs(self, before: Step, after: Sequence[Step]) -> bool:
+    def _reads_kwargs(self, previous: Step, following: Sequence[Step]) -> bool:
         """Record one use of `kwargs`, and return whether it may read any key."""
-        if after[0].op == "DICT_MERGE":
+        if following[0].op == "DICT_MERGE":
             return True
-        if after[0].op == "ATTRIBUTE":
-            key = after[1]
-            action = after[0].value
-        elif after[0].op == "CONTAINS_OP":
-            key = before
+        if following[0].op == "ATTRIBUTE":
+            key = following[1]
+            action = following[0].value
+        elif following[0].op == "CONTAINS_OP":
+            key = previous
             action = "get"
         else:
-            key = after[0]
-            action = after[1].op
+            key = following[0]
+            action = following[1].op
+
         adds = action in ("setdefault", "STORE_SUBSCR")
         removes = action in ("pop", "DELETE_SUBSCR")
         name = key.value if key.op == "VALUE" and type(key.value) is str else None
@@ -185,6 +203,7 @@ class WrapperCode:
             if adds or removes or action == "update":
                 self._flow.needs |= KWARGS
             return True
+
         self.keys.add(name)
         if adds:
             self.supplied.add(name)
@@ -201,13 +220,13 @@ def _length(step: Step) -> int:
 def _leading(steps: Sequence[Step]) -> int:
     """Count the values between the wrapped function and `*args`, as in `f(db, *args)` or `to_thread(f, db, *args)`."""
     depth = count = 0
-    for at, step in enumerate(steps[steps[0].op == "PUSH_NULL" :], steps[0].op == "PUSH_NULL"):
-        if step.op == "BUILD_LIST" and (steps[at + 1].op, steps[at + 2].op) == ("ARGS", "LIST_EXTEND"):
+    for index, step in enumerate(steps[steps[0].op == "PUSH_NULL" :], steps[0].op == "PUSH_NULL"):
+        if step.op == "BUILD_LIST" and (steps[index + 1].op, steps[index + 2].op) == ("ARGS", "LIST_EXTEND"):
             return min(depth, _length(step))
         depth += step.effect - (step.op == "JUMP_FORWARD")  # Only one branch of `a if b else c` leaves a value.
         if depth <= 0 and "JUMP" not in step.op and step.op != "POP_TOP":
             return count if step.op == STAR_CALL else 0
-        if depth == 1 and steps[at + 1].op != "ARGS" and step.op != "BINARY_OP":
+        if depth == 1 and steps[index + 1].op != "ARGS" and step.op != "BINARY_OP":
             count = _length(step)  # f(db, **kwargs)
         elif depth == 1:
             count = _length(step) or count  # f(*(db,) + args)
@@ -215,29 +234,31 @@ def _leading(steps: Sequence[Step]) -> int:
 
 
 def _steps(
-    code: CodeType, roles: Mapping[str | None, str], known: Mapping[str, Any], attributes: Mapping[str, Any]
+    code: CodeType, roles: Mapping[str | None, str], namespace: Mapping[str, Any], attributes: Mapping[str, Any]
 ) -> Iterator[Step]:
     """Yield the steps of a function, and then the steps of the functions that are defined inside it."""
-    for each in dis.get_instructions(code):
-        op = "BINARY_SUBSCR" if each.argrepr == "[]" else each.opname
-        value = each.argval
-        effect = -1 - value if op == "CALL" else dis.stack_effect(each.opcode, each.arg, jump=False)
+    for instruction in dis.get_instructions(code):
+        op = "BINARY_SUBSCR" if instruction.argrepr == "[]" else instruction.opname
+        value = instruction.argval
+        effect = -1 - value if op == "CALL" else dis.stack_effect(instruction.opcode, instruction.arg, jump=False)
         effect = -1 if op == "RETURN_VALUE" else effect  # Python 3.14 reports 0.
+
         if op.startswith((*_LOADS, "STORE_FAST", "STORE_DEREF")):
             # Since Python 3.13, an instruction can name two variables, and LOAD_FAST also loads the cells of closures.
-            for place, name in enumerate(value if type(value) is tuple else [value]):
-                if op.startswith("STORE") and not (place and "LOAD" in op):
+            for index, name in enumerate(value if type(value) is tuple else [value]):
+                if op.startswith("STORE") and not (index and "LOAD" in op):
                     yield Step("REBIND" if name in roles else "STORE", None, -1, name)
                 elif "CLEAR" in op or ("FAST" in op and name in (*code.co_cellvars, *code.co_freevars)):
                     yield Step("CELL", None, 1, name)
                 else:
-                    found = (attributes if "FAST" in op else known).get(name)
-                    yield Step(roles.get(name, "VALUE"), found, effect if "GLOBAL" in op else 1, name)
+                    loaded_value = (attributes if "FAST" in op else namespace).get(name)
+                    yield Step(roles.get(name, "VALUE"), loaded_value, effect if "GLOBAL" in op else 1, name)
         elif op in ("LOAD_ATTR", "LOAD_METHOD"):
             yield Step("ATTRIBUTE", attributes.get(value, value), effect, value)
         elif op not in _IGNORED:
             yield Step("VALUE" if op == "LOAD_CONST" else op, value, effect)
+
     for nested in code.co_consts:
         if isinstance(nested, CodeType):
             shared: dict[Any, str] = {name: role for name, role in roles.items() if name in nested.co_freevars}
-            yield from _steps(nested, shared, known, attributes)
+            yield from _steps(nested, shared, namespace, attributes)

@@ -71,22 +71,22 @@ class Flow:
         self._variables: dict[str, Value] = {}
 
     def use(self, *values: Value, as_key: bool = False) -> None:
-        for each in values:
-            if each.holds != BOTH or not (as_key or each.is_text or self._is_library):
-                self.needs |= each.holds
+        for value in values:
+            if value.holds != BOTH or not (as_key or value.is_text or self._is_library):
+                self.needs |= value.holds
             else:
                 self.makes_key |= not self._is_library
 
     def run(self, steps: Sequence[Step]) -> None:
-        for at, step in enumerate(steps):
+        for index, step in enumerate(steps):
             if step.op in ("CALL", "CALL_KW", STAR_CALL):
-                taken = self._pop(1 - step.effect)
-                has_names = step.op == "CALL_KW" or steps[at - 1].op == "KW_NAMES"
-                if steps[at - 1].op == "GET_ITER" or taken[0].name == "<genexpr>":  # a comprehension
-                    self._stack.append(merged(taken))
+                operands = self._pop(1 - step.effect)
+                has_names = step.op == "CALL_KW" or steps[index - 1].op == "KW_NAMES"
+                if steps[index - 1].op == "GET_ITER" or operands[0].name == "<genexpr>":  # a comprehension
+                    self._stack.append(merged(operands))
                 else:
-                    callee = taken[1] if taken[0] is _UNKNOWN else taken[0]
-                    self._stack.append(self._call(callee, taken[2:], step.op == STAR_CALL, has_names))
+                    callee = operands[1] if operands[0] is _UNKNOWN else operands[0]
+                    self._stack.append(self._call(callee, operands[2:], step.op == STAR_CALL, has_names))
             else:
                 results = self._results(step)
                 self._stack += results
@@ -106,24 +106,24 @@ class Flow:
             (owner,) = self._pop(1)
             # A template with named or numbered fields may leave out some of its arguments.
             is_text = owner.is_text or (type(owner.known) is str and not re.search(r"\{\w", owner.known))
-            found = Value(_attribute(owner.known, name), name, owner.holds, is_text=is_text)
-            return [*[_UNKNOWN] * effect, found]
+            attribute = Value(_attribute(owner.known, name), name, owner.holds, is_text=is_text)
+            return [*[_UNKNOWN] * effect, attribute]
         if op in ("MAKE_FUNCTION", "SET_FUNCTION_ATTRIBUTE") and sys.version_info >= (3, 15):
-            *rest, made = self._pop(1 - effect)
-            self.use(*rest)
-            return [Value(name=getattr(made.known, "co_name", made.name))]
+            *other_operands, function = self._pop(1 - effect)
+            self.use(*other_operands)
+            return [Value(name=getattr(function.known, "co_name", function.name))]
         if op in ("COPY", "SWAP"):
-            taken = self._pop(value)
-            return [*taken, taken[0]] if op == "COPY" else [taken[-1], *taken[1:-1], taken[0]]
+            operands = self._pop(value)
+            return [*operands, operands[0]] if op == "COPY" else [operands[-1], *operands[1:-1], operands[0]]
         if op in ("FOR_ITER", "UNPACK_SEQUENCE", "UNPACK_EX"):
-            whole = merged(self._pop(1))
-            self.use(*[whole] * (whole.holds == BOTH))
-            return [whole] * (1 + effect)
+            iterable = merged(self._pop(1))
+            self.use(*[iterable] * (iterable.holds == BOTH))
+            return [iterable] * (1 + effect)
         if op == "GET_ITER":  # Since Python 3.15, an iterator takes two places.
             return [merged(self._pop(1))] * (1 + effect)
         if op in ("LIST_APPEND", "SET_ADD", "MAP_ADD"):
-            taken = self._pop(value - effect)
-            return [merged([taken[0], *taken[value:]])._replace(items=taken[0].items), *taken[1:value]]
+            operands = self._pop(value - effect)
+            return [merged([operands[0], *operands[value:]])._replace(items=operands[0].items), *operands[1:value]]
         if effect > 0 or op in ("LIST_TO_TUPLE", "CALL_INTRINSIC_1"):
             return [_UNKNOWN] * effect
         if op.startswith((*_WITHOUT_RESULT, "RETURN")):
@@ -132,73 +132,84 @@ class Flow:
             return []
         return [self._computed(step, self._pop(1 - effect))]
 
-    def _consume(self, step: Step, taken: Sequence[Value]) -> None:
+    def _consume(self, step: Step, operands: Sequence[Value]) -> None:
         if step.op == "STORE":
-            (new,), old = taken, self._variables.get(step.name)
-            if old is not None and old.holds - new.holds:  # Either assignment may be the one that counts.
-                self.use(*[old, new] * bool(new.holds), as_key=True)
-                new = merged([old, new])
-            is_open = old is not None and old.known is not new.known
-            self._variables[step.name] = new._replace(name="", known=None if is_open else new.known)
+            (new_value,), old_value = operands, self._variables.get(step.name)
+            if (
+                old_value is not None and old_value.holds - new_value.holds
+            ):  # Either assignment may be the one that counts.
+                self.use(*[old_value, new_value] * bool(new_value.holds), as_key=True)
+                new_value = merged([old_value, new_value])
+            is_ambiguous = old_value is not None and old_value.known is not new_value.known
+            self._variables[step.name] = new_value._replace(name="", known=None if is_ambiguous else new_value.known)
         elif step.op == "RETURN_VALUE":
-            self.returned += taken
+            self.returned += operands
         elif step.op in ("STORE_SUBSCR", "DELETE_SUBSCR"):
-            self.use(*taken[:-1])
-            self.use(taken[-1], as_key=True)
-        elif step.op not in ("POP_TOP", "POP_ITER", "END_FOR") and not (step.op == "REBIND" and taken[0].is_whole):
-            self.use(*taken)
+            self.use(*operands[:-1])
+            self.use(operands[-1], as_key=True)
+        elif step.op not in ("POP_TOP", "POP_ITER", "END_FOR") and not (step.op == "REBIND" and operands[0].is_whole):
+            self.use(*operands)
             if step.op == "REBIND":
                 self.replaced.add(step.name)
 
-    def _computed(self, step: Step, taken: Sequence[Value]) -> Value:
+    def _computed(self, step: Step, operands: Sequence[Value]) -> Value:
         op = step.op
-        result = merged(taken)
-        first = taken[0]
+        result = merged(operands)
+        first = operands[0]
         if op in ("BUILD_LIST", "BUILD_TUPLE", "BUILD_MAP", "BUILD_CONST_KEY_MAP"):
-            return result._replace(items=(*taken,))
+            return result._replace(items=(*operands,))
         if op in ("LIST_EXTEND", "DICT_MERGE"):
-            return result._replace(is_whole=[it.is_whole for it in taken if it.holds] == [True], items=first.items)
+            return result._replace(
+                is_whole=[operand.is_whole for operand in operands if operand.holds] == [True], items=first.items
+            )
         if op.startswith("FORMAT") or (op == "BINARY_OP" and type(first.known) is str):
             return result._replace(is_text=True)
         if op == "BINARY_OP" and not first.holds and (first.items or type(first.known) is tuple):  # (db,) + args
-            return taken[1]._replace(known=None, items=first.items or (*map(Value, first.known),))
+            return operands[1]._replace(known=None, items=first.items or (*map(Value, first.known),))
         if op.startswith(("BUILD", "CONVERT")) or op in ("BINARY_OP", "DICT_UPDATE"):
             return result
         self.use(first, as_key=op == "CONTAINS_OP")
-        self.use(*taken[1:], as_key=op == "BINARY_SUBSCR")
+        self.use(*operands[1:], as_key=op == "BINARY_SUBSCR")
         return _UNKNOWN
 
-    def _call(self, callee: Value, given: Sequence[Value], is_spread: bool, has_names: bool) -> Value:
+    def _call(self, callee: Value, arguments: Sequence[Value], is_spread: bool, has_names: bool) -> Value:
         function = callee.known
         name = callee.name
         library = library_of(callee.known)
-        result = merged([callee, *given])
-        carriers = [each for each in given if each.holds]
-        places = given[0].items if is_spread else given
-        is_whole = result.holds == BOTH and all(each.is_whole for each in carriers)
+        result = merged([callee, *arguments])
+        carriers = [argument for argument in arguments if argument.holds]
+        positional = arguments[0].items if is_spread else arguments
+        is_whole = result.holds == BOTH and all(argument.is_whole for argument in carriers)
         is_standard = library in sys.stdlib_module_names
         is_inner = function is not None and function is self._inner
-        gets_inner = self._inner is not None and any(each.known is self._inner for each in places)
+        gets_inner = self._inner is not None and any(argument.known is self._inner for argument in positional)
+
         if is_inner:
             self.passed = {
                 *(self.passed or ()),
-                *(it.name for each in given for it in (each.items if is_spread else [each])),
+                *(item.name for argument in arguments for item in (argument.items if is_spread else [argument])),
             }
         if is_inner or (gets_inner and (is_standard or (function is None and name in _RUNNING))):
             if is_inner or carriers:
-                self.in_order.append(any(each.is_whole and each.holds == ARGS for each in given))
-            self.use(*(each for each in carriers if not (each.is_whole and result.holds == BOTH)))
+                self.in_order.append(any(argument.is_whole and argument.holds == ARGS for argument in arguments))
+            self.use(*(argument for argument in carriers if not (argument.is_whole and result.holds == BOTH)))
             return _UNKNOWN
+
         if not result.holds:
             return _UNKNOWN
+
         if is_whole and not (has_names or is_standard or library in _LIBRARIES):
             if not issubclass(type(function), (FunctionType, MethodType, type)):
                 function = _attribute(function, "__call__")
             if type(function) is MethodType:
-                places = [Value(function.__self__), *places]
+                positional = [Value(function.__self__), *positional]
                 function = function.__func__
-            if type(function) is FunctionType and (found := self._follow(function, places, is_spread)) is not None:
-                return found
+            if (
+                type(function) is FunctionType
+                and (helper_result := self._follow(function, positional, is_spread)) is not None
+            ):
+                return helper_result
+
         if name in _LOGGING or (name in _BINDING and is_whole):
             return _UNKNOWN
         if (is_standard or callee.known is None) and not is_spread:
@@ -206,18 +217,19 @@ class Flow:
                 return result._replace(is_text=True)
             if name in _COPYING:
                 return result
+
         is_trusted = library in _LIBRARIES or (self._is_library and callee.known is None)
         if result.holds == BOTH and is_trusted and function is not partial:
             return _UNKNOWN
-        self.use(callee, *given, as_key=name in _TAKING_KEYS and not callee.holds)
+        self.use(callee, *arguments, as_key=name in _TAKING_KEYS and not callee.holds)
         return _UNKNOWN
 
 
 def merged(values: Sequence[Value]) -> Value:
     """Return a value that was computed from `values`."""
-    carriers = [each for each in values if each.holds]
-    holds = frozenset(name for each in carriers for name in each.holds)
-    return Value(holds=holds, is_text=bool(carriers) and all(each.is_text for each in carriers))
+    carriers = [value for value in values if value.holds]
+    holds = frozenset(name for value in carriers for name in value.holds)
+    return Value(holds=holds, is_text=bool(carriers) and all(value.is_text for value in carriers))
 
 
 def library_of(function: Any) -> str:
@@ -234,7 +246,7 @@ def library_of(function: Any) -> str:
 
 def _attribute(owner: Any, name: str) -> Any:
     """Return an attribute, or None if it is unknown. This runs no property or other code of the user."""
-    found = None if owner is None else inspect.getattr_static(owner, name, None)
-    if type(found) in (FunctionType, staticmethod, classmethod, MemberDescriptorType):
+    attribute = None if owner is None else inspect.getattr_static(owner, name, None)
+    if type(attribute) in (FunctionType, staticmethod, classmethod, MemberDescriptorType):
         return getattr(owner, name, None)
-    return None if type(found) is property else found
+    return None if type(attribute) is property else attribute
