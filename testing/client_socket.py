@@ -102,6 +102,7 @@ class WaitingRequests:
             request = wire.parse_request(frames)
         except ProtocolError:
             return frames  # Pass the malformed request on unchanged, so that the node answers with the error.
+
         wait_ms: Any = request.args.get("wait_ms")
         self._waits.pop((route, request.sequence), None)
         if type(wait_ms) is not int or not 0 < wait_ms <= WAIT_MAX_MS:
@@ -116,9 +117,9 @@ class WaitingRequests:
         session = reply.body.get("session")
         # This is a reply to `hello`, so this connection replaces any older connection of the session.
         if type(session) is str:
-            before = self._routes.get(session)
-            if before is not None and before != route:
-                self.forget(before)
+            old_route = self._routes.get(session)
+            if old_route is not None and old_route != route:
+                self.forget(old_route)
             self._routes[session] = route
 
     def forget(self, route: bytes) -> None:
@@ -132,10 +133,10 @@ class WaitingRequests:
 
     def take_due(self, now_s: float) -> list[Message]:
         """Remove the timed-out requests, and return them with `wait_ms=0`, so that the node answers at once."""
-        over = [(key, wait) for key, wait in self._waits.items() if wait.deadline_s <= now_s]
-        for key, _ in over:
+        expired = [(key, wait) for key, wait in self._waits.items() if wait.deadline_s <= now_s]
+        for key, _ in expired:
             del self._waits[key]
-        return [(route, wait.without_wait) for (route, _), wait in over]
+        return [(route, wait.without_wait) for (route, _), wait in expired]
 
     def repeat(self) -> list[Message]:
         """Return all waiting requests in order.

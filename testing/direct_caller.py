@@ -34,18 +34,18 @@ class DirectReporter:
         self._client = client
         self._messages = messages
 
-    def progress(self, place: int, fraction: float, text: str) -> None:
+    def progress(self, index: int, fraction: float, text: str) -> None:
         with suppress(LeaseLost):  # As in a real pool, a job keeps running even if its lease was lost.
-            self._messages[place].progress(fraction, text).wait(CONFIRM_S)
+            self._messages[index].progress(fraction, text).wait(CONFIRM_S)
 
-    def log(self, place: int, lines: Sequence[str]) -> None:
+    def log(self, index: int, lines: Sequence[str]) -> None:
         with suppress(LeaseLost):
-            self._messages[place].log(*lines).wait(CONFIRM_S)
+            self._messages[index].log(*lines).wait(CONFIRM_S)
 
-    def cancelled(self, place: int) -> bool:
-        if self._client.job(self._messages[place].id).status() == "cancelled":
-            self.cancelled_places.add(place)
-        return place in self.cancelled_places
+    def cancelled(self, index: int) -> bool:
+        if self._client.job(self._messages[index].id).status() == "cancelled":
+            self.cancelled_places.add(index)
+        return index in self.cancelled_places
 
 
 class DirectCaller(TaskCaller):
@@ -72,24 +72,27 @@ class DirectCaller(TaskCaller):
         """Run the jobs in as few calls as the task allows. Split a call that raises, so that only its culprits fail."""
         count = len(jobs.bodies)
         culprits = []
-        step = most = min(self._tasks[jobs.task]._batch_max or count, count)
+        step = step_max = min(self._tasks[jobs.task]._batch_max or count, count)
         # While `first` < `suspects_end`, one of the jobs in that range of indexes is known to make the task raise.
         first = suspects_end = after_culprit = 0
+
         while first < count:
             end = min(count, first + (max(1, (suspects_end - first) // 2) if first < suspects_end else step))
             self._run_part(jobs, first, end)
             if self._has_raised:
                 suspects_end = end
                 continue
+
             if end - first == 1 and any(fault.is_culprit for fault in unpack_results(self._results[-1].payload)[1]):
                 culprits.append(next(jobs.metadata.cut(first, end).each()))
-                step = min(most, max(1, first - after_culprit))
+                step = min(step_max, max(1, first - after_culprit))
                 after_culprit = end
             else:
-                step = min(2 * step, most)
+                step = min(2 * step, step_max)
             first = end
-        if culprits and most > 1:
-            self._name_culprits(jobs.task, culprits, most)
+
+        if culprits and step_max > 1:
+            self._name_culprits(jobs.task, culprits, step_max)
 
     def _run_part(self, jobs: Jobs, first: int, end: int) -> None:
         self._has_raised = False
@@ -97,15 +100,15 @@ class DirectCaller(TaskCaller):
 
     def _name_culprits(self, task: str, culprits: Sequence[JobMetadata], count: int) -> None:
         names = ", ".join(f"{job.queue}/{job.offset}" for job in culprits[:CULPRITS_SHOWN])
-        more = f" and {len(culprits) - CULPRITS_SHOWN} more" if len(culprits) > CULPRITS_SHOWN else ""
+        suffix = f" and {len(culprits) - CULPRITS_SHOWN} more" if len(culprits) > CULPRITS_SHOWN else ""
         sys.stderr.write(
-            f"rank {self._rank}: batch task {task!r} raised in a call of {count} jobs because of {names}{more}\n"
+            f"rank {self._rank}: batch task {task!r} raised in a call of {count} jobs because of {names}{suffix}\n"
         )
 
     def hand_back(self, call: Frame, fault: Fault) -> None:
         self._has_raised = fault.is_of_task
         if not fault.is_of_task:  # All jobs of the call share this outcome, so there is no culprit.
-            faults = [fault._replace(place=call.first + at) for at in range(call.size)]
+            faults = [fault._replace(place=call.first + offset) for offset in range(call.size)]
             self._results.append(call._replace(kind=Kind.RESULTS, payload=pack_outcomes(faults)))
 
     def reporter(self, batch: int) -> DirectReporter | None:
@@ -123,8 +126,8 @@ class DirectCaller(TaskCaller):
     def ranks_of(self, task: Task[..., Any]) -> Ranks | None:
         return Ranks(self._comm) if task.collective else None
 
-    def fault(self, place: int, error: BaseException, task: Task[..., Any], job: JobMetadata | None = None) -> Fault:
+    def fault(self, index: int, error: BaseException, task: Task[..., Any], job: JobMetadata | None = None) -> Fault:
         # Ctrl-C means that the developer wants to stop the test, so it must not just fail the job.
         if isinstance(error, KeyboardInterrupt):
             raise error
-        return super().fault(place, error, task, job)
+        return super().fault(index, error, task, job)

@@ -14,22 +14,22 @@ from ..compute.tasks.hooks import Hook
 
 def hooks_for(namespaces: Iterable[dict[str, Any]]) -> Callable[[Hook], bool]:
     """Return a function that says whether a hook applies. `namespaces` are the globals of the modules with tasks."""
-    given = [*namespaces]
+    task_namespaces = [*namespaces]
 
     @cache
-    def reachable() -> set[str]:
-        return {*modules.reachable({}, [str(each.get("__name__")) for each in given])}
+    def find_reachable() -> set[str]:
+        return {*modules.reachable({}, [str(task_namespace.get("__name__")) for task_namespace in task_namespaces])}
 
     def applies(hook: Hook) -> bool:
         namespace = namespace_of(hook.function)
-        if any(namespace is each for each in given):
+        if any(namespace is task_namespace for task_namespace in task_namespaces):
             return True
         name = str(namespace.get("__name__"))
         # The hook's module has been imported again since, so this hook is stale.
         if getattr(sys.modules.get(name), "__dict__", None) is not namespace:
             return False
         # A hook applies if the task modules import its module, or if it comes from an installed library.
-        return name in reachable() or name not in modules.loaded_modules()
+        return name in find_reachable() or name not in modules.loaded_modules()
 
     return applies
 

@@ -38,14 +38,14 @@ class LayeredDisk(MemoryDisk):
             state[b"consensus"] = pack_consensus(Consensus(*unpack_consensus(raw)[:2], history=[(0, Members((NODE,)))]))
         self.tables["state"] = state
 
-    def save(self, made: Checkpoint) -> None:
-        for table, rows in made.rows.items():
+    def save(self, checkpoint: Checkpoint) -> None:
+        for table, rows in checkpoint.rows.items():
             self._deleted[table] |= {key for key, packed in rows.items() if packed is None}
-        super().save(made)
+        super().save(checkpoint)
 
     def row(self, table: str, key: bytes) -> bytes | None:
-        found = super().row(table, key)
-        return found if found is not None or key in self._deleted[table] else self._below.row(table, key)
+        packed = super().row(table, key)
+        return packed if packed is not None or key in self._deleted[table] else self._below.row(table, key)
 
     def rows(
         self, table: str, start: bytes, end: bytes, limit: int, is_reverse: bool = False

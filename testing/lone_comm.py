@@ -136,5 +136,5 @@ def _copy(send: Any, receive: Any) -> None:
 
 
 def _array(buffer: Any) -> np.ndarray[Any, Any] | None:
-    found = buffer[0] if isinstance(buffer, list | tuple) else buffer
-    return found if isinstance(found, np.ndarray) else None
+    array = buffer[0] if isinstance(buffer, list | tuple) else buffer
+    return array if isinstance(array, np.ndarray) else None

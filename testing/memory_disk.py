@@ -60,22 +60,24 @@ class MemoryDisk:
     def keep_members(self, consensus: bytes) -> None:
         self.tables["state"][b"consensus"] = consensus
 
-    def save(self, made: Checkpoint) -> None:
-        for table, rows in made.rows.items():
+    def save(self, checkpoint: Checkpoint) -> None:
+        for table, rows in checkpoint.rows.items():
             assert all(len(key) <= KEY_MAX for key in rows), "a key is too long for LMDB"
             self.tables[table] |= {key: packed for key, packed in rows.items() if packed is not None}
             for key in [key for key, packed in rows.items() if packed is None]:
                 self.tables[table].pop(key, None)
-        self.pins |= {index for index in made.used if index > made.floor}
-        for index in made.unused:
+
+        self.pins |= {index for index in checkpoint.used if index > checkpoint.floor}
+        for index in checkpoint.unused:
             self.pins.discard(index)
             if index <= self.floor:
                 self.log.pop(index, None)
-        for index in range(self.floor + 1, made.floor + 1):
-            if index not in made.used and index not in self.pins:
+        for index in range(self.floor + 1, checkpoint.floor + 1):
+            if index not in checkpoint.used and index not in self.pins:
                 self.log.pop(index, None)
             self.pins.discard(index)
-        self.floor = made.floor
+
+        self.floor = checkpoint.floor
         self._sorted = {}
 
     # -- reading at the start -----------------------------------------------------------------------------------------
@@ -102,19 +104,20 @@ class MemoryDisk:
         keys = self._sorted.get(table)
         if keys is None:
             keys = self._sorted[table] = sorted(self.tables[table])
+
         low = bisect_left(keys, start)
         high = bisect_left(keys, end)
-        found = keys[max(low, high - limit) : high][::-1] if is_reverse else keys[low : min(high, low + limit)]
-        return [(key, self.tables[table][key]) for key in found]
+        selected = keys[max(low, high - limit) : high][::-1] if is_reverse else keys[low : min(high, low + limit)]
+        return [(key, self.tables[table][key]) for key in selected]
 
     def entries(self, first: int, last: int, bytes_max: int) -> list[Entry]:
-        found: list[Entry] = []
+        entries: list[Entry] = []
         for index in range(first, last + 1):
-            found.append(self._entry(index))
+            entries.append(self._entry(index))
             bytes_max -= len(self.raw_entry(index) or b"")
             if bytes_max <= 0:
                 break
-        return found
+        return entries
 
     def payload(self, index: int) -> bytes:
         return self._entry(index).payload

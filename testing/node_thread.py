@@ -74,6 +74,7 @@ class NodeThread:
             raise Closed("the broker is closed", "create a new one")
         if self.error is not None:
             raise self.error
+
         self._calls.append(run)
         self._wakeup.set()
         while not wait([future], 1.0).done:
@@ -139,12 +140,22 @@ class NodeThread:
     def _wait(self) -> None:
         """Block until a client request arrives, `call` passes a function, or a long-polling request times out."""
         # The poller of pyzmq fails if freezegun has set a date after 2038.
-        watch(poller := new_poll(), self._wakeup.fd, *(each.socket.fileno() for each in self._sockets.values()))
+        watch(
+            poller := new_poll(),
+            self._wakeup.fd,
+            *(client_socket.socket.fileno() for client_socket in self._sockets.values()),
+        )
         due_s = min(
-            (at for client_socket in self._sockets.values() if (at := client_socket.waiting.next_s()) is not None),
+            (
+                deadline_s
+                for client_socket in self._sockets.values()
+                if (deadline_s := client_socket.waiting.next_s()) is not None
+            ),
             default=None,
         )
-        if not any(each.is_readable for each in self._sockets.values()):  # The descriptors are edge-triggered.
+        if not any(
+            client_socket.is_readable for client_socket in self._sockets.values()
+        ):  # The descriptors are edge-triggered.
             poller.poll(None if due_s is None else max(0, round((due_s - monotonic()) * 1000)))
         self._wakeup.clear()
 

@@ -76,23 +76,26 @@ class Nodes:
     def start(self, number: int) -> None:
         """Start a node from its disk, as a broker does."""
         disk = self._disks[number]
-        start = recover(disk, self._members, self._limits.cache_bytes, folder=None)
-        raft = start.raft(number, Timing(NEVER_MS, NEVER_MS), self._random, self.now_ms)
+        recovered = recover(disk, self._members, self._limits.cache_bytes, folder=None)
+        raft = recovered.raft(number, Timing(NEVER_MS, NEVER_MS), self._random, self.now_ms)
+
         endpoint = self._addresses[number].client
-        about = {
+        description = {
             "node": number, "cluster": "testing", "primary": endpoint, "version": VERSION, "pid": 0,
             "data": "memory", "durability": "fsync", "started_ms": self.now_ms, "recovery_ms": 0,
         }  # fmt: skip
         is_cluster = len(self._addresses) > 1
-        around = Surroundings(about, self._addresses if is_cluster else {})
-        node = Node(start.state_machine, raft, disk, self._random, self._limits, around, self.now_ms)
+        surroundings = Surroundings(description, self._addresses if is_cluster else {})
+        node = Node(recovered.state_machine, raft, disk, self._random, self._limits, surroundings, self.now_ms)
         if is_cluster:
             node.floor_max = 0  # Keep the whole log, because a test node cannot send a snapshot to a restarted node.
+
         self.running[number] = node
         self._requests[number] = []
         self._peer_messages[number] = []
         self._broken[number] = []
         self._lost[number] = []
+
         self._connect_nodes()
         self._carry_out(number, node.begin(self.now_ms))
         self.settle()
@@ -101,20 +104,20 @@ class Nodes:
     def crash(self, number: int) -> None:
         """Kill a node as `kill -9` does, so that it sends and writes nothing more."""
         del self.running[number]
-        for other, node in self.running.items():
-            self._broken[other].append(number)
+        for peer, node in self.running.items():
+            self._broken[peer].append(number)
             # Check for a majority now, so that a primary that has lost it steps down at once.
             node.raft.quorum_check_ms = self.now_ms
         self._connect_nodes()
-        for other in list(self.running):
-            self._turn(other)
+        for peer in list(self.running):
+            self._turn(peer)
         self.settle()
         self._elect()
 
     def _connect_nodes(self) -> None:
         for number, node in self.running.items():
             node.around.connected = {*self.running} - {number}
-            node.around.disks = {each: each for each in self._addresses}
+            node.around.disks = {member: member for member in self._addresses}
             if node.raft.is_primary and not node.raft.is_alone:
                 # Make the primary contact all nodes, so that a node that has just started gets the log entries that it
                 # lacks.
@@ -125,7 +128,9 @@ class Nodes:
         if len(self.running) <= len(self._addresses) // 2:
             return
         logs = {number: node.raft.log for number, node in self.running.items()}
-        for number in sorted(logs, key=lambda n: (-logs[n].last_term, -logs[n].last, n)):
+        for number in sorted(
+            logs, key=lambda candidate: (-logs[candidate].last_term, -logs[candidate].last, candidate)
+        ):
             if self.primary is None:
                 self._peer_messages[number].append(TimeoutNow(self.running[number].raft.term, number))
                 self.settle()
@@ -158,7 +163,7 @@ class Nodes:
         A real broker does that with heartbeats, which test nodes do not send.
         """
         node = self.running.get(self.primary or 0)
-        commits = [each.raft.log.commit for each in self.running.values()]
+        commits = [peer.raft.log.commit for peer in self.running.values()]
         if node is None or min(commits) == node.raft.log.commit:
             return []
         node.raft.has_broadcast = True
@@ -176,12 +181,14 @@ class Nodes:
         if not node.pauses_requests:
             requests = self._requests[number]
             self._requests[number] = []
+
         peer_messages = self._peer_messages[number]
         self._peer_messages[number] = []
         broken = self._broken[number]
         self._broken[number] = []
         lost = self._lost[number]
         self._lost[number] = []
+
         self._carry_out(number, node.turn(self.now_ms, requests, lost, peer_messages, broken))
 
     def _carry_out(self, number: int, turn: Turn) -> None:
@@ -190,20 +197,22 @@ class Nodes:
         disk = self._disks[number]
         if node.errors.unlogged:
             self._error_log.look(node, self.now_ms)
-        for other in self.running:
-            if other != number:
-                self._peer_messages[other] += turn.broadcasts
+
+        for peer in self.running:
+            if peer != number:
+                self._peer_messages[peer] += turn.broadcasts
         disk.commit(turn.writes)
         self._requests[number] = turn.postponed + self._requests[number]
         self._lost[number] += self._send_replies(number, turn.replies + node.writes_durable())
+
         if turn.crash:
             self.crash(number)
             return
         if turn.deposed:
             node.reset(load_state_machine(disk), self.now_ms)
-        for other, message in turn.peer_messages:
-            if other in self.running:
-                self._peer_messages[other].append(message)
+        for peer, message in turn.peer_messages:
+            if peer in self.running:
+                self._peer_messages[peer].append(message)
 
     # -- time ---------------------------------------------------------------------------------------------------------
 

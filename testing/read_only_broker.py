@@ -31,28 +31,28 @@ class Shown(NamedTuple):
 
 
 @contextmanager
-def shown(folder: Path, files_in: Path | None = None) -> Iterator[Shown]:
-    """Run a read-only broker on `folder` for the duration of the block. Raise StartError if it cannot start.
+def shown(directory: Path, values_directory: Path | None = None) -> Iterator[Shown]:
+    """Run a read-only broker on `directory` for the duration of the block. Raise StartError if it cannot start.
 
-    `files_in` is the data directory that has the large values of a study, if `folder` is a copy without them.
+    `values_directory` is the data directory with the large values of a study, if `directory` is a copy without them.
     """
     with ExitStack() as stack:
-        data = stack.enter_context(opened(folder))
+        data = stack.enter_context(opened(directory))
         endpoint = f"ipc://{stack.enter_context(TemporaryDirectory(prefix='penstock-look-'))}/socket"
         disks = {NODE: LayeredDisk(data)}
         thread = NodeThread({NODE: endpoint}, Limits(session_timeout_ms=NEVER_MS), data.moment_ms, 0, disks)
         stack.callback(thread.close)
-        thread.call(lambda: _start(thread, data, files_in or folder))
+        thread.call(lambda: _start(thread, data, values_directory or directory))
         yield Shown(endpoint, datetime.fromtimestamp(data.moment_ms / 1000).astimezone())
 
 
-def _start(thread: NodeThread, data: StoredData, folder: Path) -> None:
+def _start(thread: NodeThread, data: StoredData, directory: Path) -> None:
     thread.start_all()
-    around = thread.nodes.running[NODE].around
+    surroundings = thread.nodes.running[NODE].around
     state = thread.nodes.running[NODE].context.state
-    around.about |= {"cluster": "copy", "data": str(folder.absolute())}
-    around.only_reads = True
-    if (files := ValueFiles.of(folder)) is not None:
+    surroundings.about |= {"cluster": "copy", "data": str(directory.absolute())}
+    surroundings.only_reads = True
+    if (files := ValueFiles.of(directory)) is not None:
         thread.nodes.running[NODE].context.payload.read_file = files.read
     # Turn off authentication, since anyone who can read the directory can see all data anyway. Hide the live nodes'
     # addresses from clients.

@@ -36,18 +36,19 @@ def open_redirected_broker() -> Iterator[Broker]:
     """Yield a broker, and close it once the clients that were redirected to it are no longer in use."""
     broker = Broker()
     redirect = factory.Redirect(broker.endpoints, INHERITED)
-    before = factory.redirect
+    old_redirect = factory.redirect
     if _kept:
         log.warning(STILL_OPEN)
+
     factory.redirect = redirect
     try:
         yield broker
     finally:
-        factory.redirect = before
-        for kept, connections in [*_kept]:
+        factory.redirect = old_redirect
+        for old_broker, connections in [*_kept]:
             if not any(map(_is_open, connections)):
-                _kept.remove((kept, connections))
-                kept.close()
+                _kept.remove((old_broker, connections))
+                old_broker.close()
         if used := _find_used(redirect.connections):
             broker._end_test()
             _kept.append((broker, used))
@@ -65,9 +66,9 @@ def _find_used(connections: list[BaseConnection]) -> list[BaseConnection]:
     if not (still_open := [*filter(_is_open, connections)]):
         return []
     gc.collect()  # A dropped connection never disappears, because its thread refers to it.
-    handles = (each for each in gc.get_objects() if issubclass(type(each), SyncMethods | AsyncMethods))
-    used = {getattr(each, "_connection", None) for each in handles}
-    return [each for each in still_open if each in used]
+    handles = (candidate for candidate in gc.get_objects() if issubclass(type(candidate), SyncMethods | AsyncMethods))
+    used = {getattr(candidate, "_connection", None) for candidate in handles}
+    return [candidate for candidate in still_open if candidate in used]
 
 
 @atexit.register

@@ -52,13 +52,13 @@ Refused: TypeAlias = Callable[[Request, PenstockError], Awaitable[Response]]
 
 
 class Access:
-    """ASGI middleware that authenticates each request. `refused` builds the response for a rejected request."""
+    """ASGI middleware that authenticates each request. `on_refusal` builds the response for a rejected request."""
 
-    def __init__(self, app: ASGIApp, settings: Settings, callers: Callers, refused: Refused) -> None:
+    def __init__(self, app: ASGIApp, settings: Settings, callers: Callers, on_refusal: Refused) -> None:
         self._app = app
         self._settings = settings
         self._callers = callers
-        self._refused = refused
+        self._refused = on_refusal
         self._proxies = Proxies(settings)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -66,6 +66,7 @@ class Access:
             await self._app(scope, receive, send)
         if scope["type"] != "http":  # Other protocols, such as WebSocket, are not supported.
             return
+
         path = scope["path"]
         root = self._settings.root_path
         # The reverse proxy has stripped the root path, so put it back.
@@ -73,15 +74,19 @@ class Access:
             scope["path"] = root + path
         scope["root_path"] = root
         path = scope["path"].removeprefix(root)
+
         self._proxies.look_behind(scope)
         request = Request(scope)
         body = _Body(receive, path in OPEN)
 
-        async def answer(message: Message) -> None:
+        async def send_with_headers(message: Message) -> None:
             if message["type"] == "http.response.start":
-                own = dict(message["headers"])
+                app_headers = dict(message["headers"])
                 defaults = _OF_STATIC if path.startswith(STATIC) else _OF_OTHERS
-                message["headers"] = [*message["headers"], *[each for each in defaults if each[0] not in own]]
+                message["headers"] = [
+                    *message["headers"],
+                    *[header for header in defaults if header[0] not in app_headers],
+                ]
             await send(message)
 
         async with AsyncExitStack() as stack:
@@ -103,7 +108,7 @@ class Access:
                     scope.setdefault("state", {})["caller"] = body.caller
             except PenstockError as error:
                 app = await self._refused(request, error)
-            await app(scope, body.receive, answer)
+            await app(scope, body.receive, send_with_headers)
 
     def _check(self, request: Request) -> None:
         """Raise an error if the request is for an unknown host or is a cross-site request."""
@@ -124,8 +129,8 @@ class Access:
         """
         key = request.query_params["key"]
         async with self._callers.using(Credential(key), host_of(request.scope)):
-            rest = request.url.remove_query_params("key")
-            response = RedirectResponse(rest.path + (f"?{rest.query}" if rest.query else ""), 303)
+            url = request.url.remove_query_params("key")
+            response = RedirectResponse(url.path + (f"?{url.query}" if url.query else ""), 303)
             set_cookie(request, response, key)
             return response
 
@@ -171,6 +176,7 @@ class _Body:
             ) from None
         except PenstockError as error:
             raise _unread(error) from None
+
         self._received += size
         return message
 
@@ -254,6 +260,7 @@ def credential_of(request: Request) -> Credential:
             if not separator:
                 raise Unauthenticated("the Authorization header is malformed", "with curl, use -u USER:PASSWORD")
             return Credential(secret, user)
+
     cookie = request.cookies.get(cookie_name(request))
     if not cookie:
         callers: Callers = request.app.state.callers

@@ -53,11 +53,13 @@ def new_app(settings: Settings) -> FastAPI:
     app = FastAPI(title="Penstock", version=VERSION, docs_url=None, redoc_url=None, lifespan=lifespan)
     app.state.settings = settings
     app.state.callers = callers
+
     app.include_router(openapi.api)
     openapi.describe(app)
     for router in (health.router, login.router, pages.router):
         app.include_router(router, include_in_schema=False)
     app.mount("/static", StaticFiles(directory=Path(__file__).parent / "static"), name="static")
+
     app.add_middleware(Lean, app)  # Middleware that is added later runs earlier.
     app.add_middleware(Access, settings, callers, _refused)
     if settings.origins:
@@ -65,6 +67,7 @@ def new_app(settings: Settings) -> FastAPI:
         app.add_middleware(
             CORSMiddleware, settings.origins, allow_methods=["*"], allow_headers=["*"], expose_headers=EXPOSED
         )
+
     app.exception_handler(PenstockError)(_refused)
     app.exception_handler(RequestValidationError)(_invalid)
     app.exception_handler(HTTPException)(_unknown)
@@ -111,6 +114,7 @@ async def _unknown(request: Request, error: HTTPException) -> Response:
         problem = Problem.of_status(404, _describe_missing_path(request))
     else:
         problem = Problem.of_status(error.status_code, f"{request.method} {request.url.path}")
+
     response = _answer(request, problem)
     response.headers.update(error.headers or {})
     if error.status_code == 405:  # Starlette's Allow header lists the methods of only one matching route.

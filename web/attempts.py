@@ -105,6 +105,7 @@ class Attempts:
                 if self._guessed.are_many(user):
                     await asyncio.sleep(USER_PAUSE_S)
             await stack.enter_async_context(self._free)
+
             try:
                 yield
             except Unauthenticated:
@@ -115,6 +116,7 @@ class Attempts:
                 if len(self._wrong) > REMEMBERED_MAX:
                     self._wrong.popitem(last=False)
                 raise
+
             self._wrong.pop((user, host), None)
             self._familiar[user, host] = None
             self._familiar.move_to_end((user, host))
@@ -124,7 +126,9 @@ class Attempts:
     def _check(self, user: str, host: str) -> int:
         """Return the number of wrong passwords so far. Raise LimitReached during the pause after the last wrong one."""
         count, end_s = self._wrong.get((user, host), (0, 0.0))
-        left_s = end_s - time.monotonic()
-        if left_s > 0:
-            raise LimitReached(f"{count} wrong passwords for {user}", f"try again in {left_s:.0f} s", retryable=True)
+        remaining_s = end_s - time.monotonic()
+        if remaining_s > 0:
+            raise LimitReached(
+                f"{count} wrong passwords for {user}", f"try again in {remaining_s:.0f} s", retryable=True
+            )
         return count

@@ -116,7 +116,7 @@ class Caller:
     def hold(self, size: int) -> None:
         """Add `size` to the bytes of request bodies that this caller has in memory. A negative `size` subtracts.
 
-        Raise LimitReached if the total would exceed HELD_MAX.
+        Raise LimitReached if the total would exceed `BODY_BYTES_MAX`.
         """
         if size > 0 and self._held + size > HELD_MAX:
             raise LimitReached(
@@ -172,9 +172,11 @@ class Callers:
         caller = self._caller(credential, host)
         if caller.open == OPEN_MAX:
             raise LimitReached(f"you have {OPEN_MAX} open requests", "wait for their answers first", retryable=True)
+
         caller.open += 1
         if caller.timer is not None:
             caller.timer.cancel()
+
         try:
             # Shield the connection attempt, because other requests may still need it if this request is cancelled.
             caller.client = await asyncio.shield(caller.connecting)
@@ -226,6 +228,7 @@ class Callers:
             for task in unfinished:
                 task.cancel()
             await asyncio.gather(*unfinished, return_exceptions=True)
+
         for caller in [*self._callers.values(), *self._new.values()]:
             self._close_soon(caller)
         await asyncio.gather(*self._closing)
@@ -253,8 +256,10 @@ class Callers:
             if not compare_digest(credential.secret.encode(), self._settings.key.encode()):
                 raise Unauthenticated("this is not the key of this web server", USE_LINK)
             return Credential(self._settings.key)
+
         if credential.is_password:
             return credential
+
         try:
             token = Token.parse(credential.secret)
         except InvalidArgument as error:
@@ -279,22 +284,26 @@ class Callers:
             raise
         finally:
             del self._new[caller.secret]
+
         self._callers[caller.secret] = caller
         return client
 
     async def _connect(self, credential: Credential, host: str) -> AsyncClient:
         if self.cluster is None:
             return await connect_async([*self._settings.endpoints], name=NAME, retry_for=RETRY_FOR)
+
         # Ignore the address inside the token. This process must not connect to hosts that a stranger chooses.
         connect = partial(connect_async, name=NAME, retry_for=RETRY_FOR)
         if credential.is_password:
             async with self._attempts.one(credential.user, host):
                 return await self.cluster.reach(partial(connect, user=credential.user, password=credential.secret))
+
         async with self._line.turn(host):
             if self._line.size(host) > GUESSED_MAX and self._refusals.are_many(host):
                 raise LimitReached(f"too many wrong tokens came from {host}", "try again in a minute", retryable=True)
             connecting = asyncio.ensure_future(self.cluster.reach(partial(connect, token=credential.secret)))
             await asyncio.wait((connecting,), timeout=TURN_S)
+
         try:
             return await connecting
         # Count LimitReached as an invalid token too, because a broker that is rate limiting does not say whether it was
@@ -316,16 +325,21 @@ class Callers:
 
         An evicted caller simply gets a new connection with its next request.
         """
-        everybody = [*self._callers.values()]
-        own = [each for each in everybody if each.user == caller.user]
-        if len(own) < OF_USER_MAX and len(everybody) < CALLERS_MAX:
+        callers = [*self._callers.values()]
+        user_callers = [candidate for candidate in callers if candidate.user == caller.user]
+        if len(user_callers) < OF_USER_MAX and len(callers) < CALLERS_MAX:
             return
-        idle = [each for each in (own if len(own) >= OF_USER_MAX else everybody) if not each.open]
+
+        idle = [
+            candidate
+            for candidate in (user_callers if len(user_callers) >= OF_USER_MAX else callers)
+            if not candidate.open
+        ]
         if not idle:
             raise LimitReached(
                 "too many users are connected to this web server", "try again in a minute", retryable=True
             )
-        self._close_soon(min(idle, key=lambda each: each.idle_since))
+        self._close_soon(min(idle, key=lambda candidate: candidate.idle_since))
 
     def _forget(self, caller: Caller) -> None:
         if self._callers.get(caller.secret) is caller:

@@ -22,9 +22,9 @@ class Cluster:
     `look` is a function that reads the address again from where `penstock web` found it, such as the saved login.
     """
 
-    def __init__(self, address: str, look: Callable[[], str | None] | None = None) -> None:
+    def __init__(self, address: str, read_address: Callable[[], str | None] | None = None) -> None:
         self.address = Address.parse(address)
-        self._look = look
+        self._look = read_address
 
     def learn(self, client: AsyncClient) -> None:
         """Update the address from a client, whose connection is notified when the nodes change."""
@@ -56,11 +56,12 @@ class Cluster:
         """Look for a new address of the same broker, and return whether one was found and adopted."""
         try:
             text = None if self._look is None else await asyncio.to_thread(self._look)
-            found = self.address if text is None else Address.parse(text)
+            address = self.address if text is None else Address.parse(text)
         except PenstockError as error:
             log.warning("cannot look up the broker's address: %s", error)
             return False
-        if found.realm != self.address.realm or found.nodes == self.address.nodes:
+
+        if address.realm != self.address.realm or address.nodes == self.address.nodes:
             return False
-        self.address = found
+        self.address = address
         return True

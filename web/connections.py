@@ -88,11 +88,11 @@ class Connection(HttpToolsProtocol):
 
     def _rest(self) -> None:
         self._idle[self] = None
-        files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-        if len(self._idle) > min(IDLE_MAX, files // 2):
-            longest = next(iter(self._idle))
-            del self._idle[longest]
-            longest.transport.close()
+        file_limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+        if len(self._idle) > min(IDLE_MAX, file_limit // 2):
+            oldest = next(iter(self._idle))
+            del self._idle[oldest]
+            oldest.transport.close()
 
     def _expect_headers(self) -> None:
         self._stop_timer()

@@ -80,11 +80,11 @@ class Problem:
     @classmethod
     def of_fields(cls, failures: Iterable[Mapping[str, Any]]) -> Problem:
         """Return one problem that lists all of pydantic's validation errors."""
-        wrong = [
-            f"{'.'.join(map(str, each['loc'][1:])) or 'the body'}: {each['msg'].removeprefix('Value error, ')}"
-            for each in failures
+        messages = [
+            f"{'.'.join(map(str, failure['loc'][1:])) or 'the body'}: {failure['msg'].removeprefix('Value error, ')}"
+            for failure in failures
         ]
-        return cls(400, Malformed.code, "; ".join(wrong))
+        return cls(400, Malformed.code, "; ".join(messages))
 
     @property
     def headers(self) -> dict[str, str]:

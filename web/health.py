@@ -38,11 +38,11 @@ async def readyz(request: Request) -> Response:
     # This route is unauthenticated, so cache the result and ask the nodes at most once a second.
     state = request.app.state
     now_s = time.monotonic()
-    asked_s, found = getattr(state, "ready", (-FRESH_S, None))
-    if found is None or (found.done() and now_s - asked_s > FRESH_S):
-        found = asyncio.create_task(_problems(state.settings, state.callers.cluster))
-        state.ready = now_s, found
-    return _report(await asyncio.shield(found))
+    checked_s, check = getattr(state, "ready", (-FRESH_S, None))
+    if check is None or (check.done() and now_s - checked_s > FRESH_S):
+        check = asyncio.create_task(_problems(state.settings, state.callers.cluster))
+        state.ready = now_s, check
+    return _report(await asyncio.shield(check))
 
 
 @router.get("/address")
@@ -58,9 +58,9 @@ async def _problems(settings: Settings, cluster: Cluster | None) -> list[str]:
     """Return the reasons why no node can serve clients, or an empty list."""
     if cluster is not None:
         return [] if await cluster.answers() else [f"no node answers at {', '.join(cluster.address.nodes)}"]
-    patience_s = LOGIN_S if any(map(is_ssh, settings.endpoints)) else READY_S
+    timeout_s = LOGIN_S if any(map(is_ssh, settings.endpoints)) else READY_S
     try:
-        async with connect_async([*settings.endpoints], retry_for=patience_s, read_only=True) as client:
+        async with connect_async([*settings.endpoints], retry_for=timeout_s, read_only=True) as client:
             return problems_in(await client.status())
     except PenstockError as error:
         return [error.message]

@@ -34,16 +34,19 @@ class Proxies:
         """Replace the client address and scheme in `scope` with those that a trusted proxy reports."""
         if _FORWARDED.isdisjoint(dict(scope["headers"])):
             return
+
         address = _address_in((scope.get("client") or ("",))[0])
         is_local = address is not None and address.is_loopback
         headers = Headers(scope=scope)
         is_proxy = self._settings.behind_proxy
         if not (is_proxy or is_local):
             return
+
         scheme = headers.get("x-forwarded-proto", "").strip().lower()
         # Trust X-Forwarded-Proto from local senders too. Forging it only makes the sender's own cookie less secure.
         if scheme in ("http", "https"):
             scope["scheme"] = scheme
+
         clients = headers.getlist("x-forwarded-for")
         if not clients:
             return

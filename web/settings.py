@@ -14,7 +14,7 @@ class Settings:
 
     - `endpoints` are the endpoints of a broker without users. `key` is then the secret in the URL that `penstock web`
       prints, and grants full access.
-    - `address` is the address of a broker with users. `look` finds the address again if no node answers.
+    - `address` is the address of a broker with users. `read_address` finds the address again if no node answers.
     - `hosts` are the names under which browsers may reach the server, in addition to IP addresses.
     - `root_path` is the path under which a reverse proxy serves the application, such as "/penstock".
     - `origins` are the sites, such as "https://lab.example", whose scripts may send requests with a token.

@@ -47,39 +47,48 @@ def study_panels(study: Summary, timeline: dict[str, Any] | None, root: str | No
         panels.append(_panel("advice", "What to know", f'<ul class="list">{items}</ul>'))
     if timeline is not None:
         panels.append(_timeline(timeline, root))
+
     if functions := report.functions_of(study):
         rows = (
-            f"<td>{_function(study.queue, it['function'], root)}</td><td>{it['jobs']}</td>"
-            + "".join(f'<td class="n">{it[name]}</td>' for name in ("median", "longest", "total"))
-            for it in functions
+            f"<td>{_function(study.queue, row['function'], root)}</td><td>{row['jobs']}</td>"
+            + "".join(f'<td class="n">{row[name]}</td>' for name in ("median", "longest", "total"))
+            for row in functions
         )
         titles = "Function", "Calls", "#Median", "#Longest", "#Total"
         panels.append(_panel("functions", "Functions", _table(titles, rows)))
-    left = []
-    right = []
+
+    left_column = []
+    right_column = []
     if study.seconds.total:
         lines = report.headline(study)
         facts = "".join(f"<dt>{name[0].upper()}{name[1:]}</dt><dd>{_text(lines[name])}</dd>"
                         for name in ("duration", "memory", "CPU") if name in lines)  # fmt: skip
-        left.append(_panel("durations", "Durations", f'{_histogram(study.seconds)}<dl class="facts">{facts}</dl>'))
+        left_column.append(
+            _panel("durations", "Durations", f'{_histogram(study.seconds)}<dl class="facts">{facts}</dl>')
+        )
+
     if errors := report.errors_of(study):
         rows = (
-            f'<td class="n">{it["jobs"]:,}</td><td class="text bad">{_text(it["error"])}</td>'
-            f'<td class="nowrap">{_job(it["example"], root)}{_call(it)}</td>'
-            for it in errors
+            f'<td class="n">{row["jobs"]:,}</td><td class="text bad">{_text(row["error"])}</td>'
+            f'<td class="nowrap">{_job(row["example"], root)}{_call(row)}</td>'
+            for row in errors
         )
-        left.append(_panel("errors", "Errors by kind", _table(("#Jobs", "Error", "Example"), rows)))
+        left_column.append(_panel("errors", "Errors by kind", _table(("#Jobs", "Error", "Example"), rows)))
+
     if slowest := report.rows_of(study, study.slowest.jobs()):
         rows = (
-            f'<td class="nowrap">{_job(it["id"], root)}{_call(it)}</td><td><span class="status {it["status"]}">'
-            f'{it["status"]}</span></td><td class="n">{age_text(it["seconds"])}</td>'
-            f'<td class="n">{size_text(it["memory_bytes"]) if it["memory_bytes"] else NONE}</td>'
-            f'<td class="short">{_text(it["host"] or NONE)}</td>'
-            for it in slowest
+            f'<td class="nowrap">{_job(row["id"], root)}{_call(row)}</td><td><span class="status {row["status"]}">'
+            f'{row["status"]}</span></td><td class="n">{age_text(row["seconds"])}</td>'
+            f'<td class="n">{size_text(row["memory_bytes"]) if row["memory_bytes"] else NONE}</td>'
+            f'<td class="short">{_text(row["host"] or NONE)}</td>'
+            for row in slowest
         )  # fmt: skip
-        right.append(_panel("slowest", "Slowest jobs", _table(("Job", "Status", "#Ran", "#Memory", "Host"), rows)))
-    if left or right:
-        columns = "".join(f"<div>{''.join(column)}</div>" for column in (left, right))
+        right_column.append(
+            _panel("slowest", "Slowest jobs", _table(("Job", "Status", "#Ran", "#Memory", "Host"), rows))
+        )
+
+    if left_column or right_column:
+        columns = "".join(f"<div>{''.join(column)}</div>" for column in (left_column, right_column))
         panels.append(f'<div class="columns even" data-key="details">{columns}</div>')
     return "\n".join(panels)
 
@@ -107,7 +116,9 @@ def _panel(key: str, title: str, content: str) -> str:
 
 def _table(titles: Iterable[str], rows: Iterable[str]) -> str:
     """Return a table. The title of a column of numbers starts with #."""
-    head = "".join(f'<th scope="col" class="{"n" * it.startswith("#")}">{it.lstrip("#")}</th>' for it in titles)
+    head = "".join(
+        f'<th scope="col" class="{"n" * title.startswith("#")}">{title.lstrip("#")}</th>' for title in titles
+    )
     body = "".join(f"<tr>{row}</tr>" for row in rows)
     return f'<div class="scroll" tabindex="0"><table><thead><tr>{head}</tr></thead><tbody>{body}</tbody></table></div>'
 
@@ -121,7 +132,7 @@ def _figures(study: Summary) -> str:
         figures.append(("Elapsed", age_text(elapsed_s), ""))
     if study.unfinished:
         figures.append(
-            ("Time left", "unknown" if (left_s := study.left_s) is None else f"about {age_text(left_s)}", "")
+            ("Time left", "unknown" if (remaining_s := study.left_s) is None else f"about {age_text(remaining_s)}", "")
         )
     if (busy := study.busy) is not None:
         figures.append(("Ranks busy", f"{100 * busy:.0f} %", ""))
@@ -129,6 +140,7 @@ def _figures(study: Summary) -> str:
         figures.append(("Median job", age_text(study.seconds.percentile(50)), ""))
     if study.memory.total:
         figures.append(("Most memory", size_text(int(study.memory.most)), ""))
+
     cells = "".join(f'<div><dt>{name}</dt><dd class="{style}">{value}</dd></div>' for name, value, style in figures)
     return f'<dl class="figures" data-key="figures">{cells}</dl>'
 
@@ -138,10 +150,10 @@ def _timeline(timeline: dict[str, Any], root: str | None) -> str:
     data = json.dumps(timeline | {"root": root, "show": as_typed("penstock job show")}, separators=(",", ":")).replace(
         "<", "\\u003c"
     )
-    cut = '<p class="quiet">The study ran on too many ranks to show all of them.</p>' * timeline["is_cut"]
+    cut_notice = '<p class="quiet">The study ran on too many ranks to show all of them.</p>' * timeline["is_cut"]
     content = (
         f'<script type="application/json" id="timeline-data">{data}</script><div class="timeline" data-own>'
-        f'<noscript><p class="empty">The timeline needs JavaScript.</p></noscript></div>{cut}'
+        f'<noscript><p class="empty">The timeline needs JavaScript.</p></noscript></div>{cut_notice}'
     )
     return _panel("timeline", "Timeline", content)
 
@@ -150,9 +162,9 @@ def _histogram(seconds: Distribution) -> str:
     """Draw how many jobs had each duration. The time axis is logarithmic, so that a few slow jobs stay visible."""
     bounds, counts = _bins(seconds)
     bars = "".join(
-        f'<rect x="{at + 0.06}" y="{100 - height:.1f}" width=".88" height="{height:.1f}">'
-        f"<title>{count:,} from {age_text(bounds[at])} to {age_text(bounds[at + 1])}</title></rect>"
-        for at, count in enumerate(counts)
+        f'<rect x="{index + 0.06}" y="{100 - height:.1f}" width=".88" height="{height:.1f}">'
+        f"<title>{count:,} from {age_text(bounds[index])} to {age_text(bounds[index + 1])}</title></rect>"
+        for index, count in enumerate(counts)
         if count and (height := max(2.0, 100 * count / max(counts)))
     )
     times = "".join(f"<span>{_bound_text(bound)}</span>" for bound in _quarters(bounds[0], bounds[-1]))
@@ -177,7 +189,8 @@ def _bins(seconds: Distribution) -> tuple[list[float], list[int]]:
     low = floor(10 * min(logs.values()) - 0.5) / 10
     high = ceil(10 * max(logs.values()) + 0.5) / 10
     width = (high - low) / BINS_MAX
+
     counts = [0] * BINS_MAX
     for value, count in seconds.counts.items():
         counts[min(BINS_MAX - 1, int((logs[value] - low) / width))] += count
-    return [10 ** (low + at * width) for at in range(BINS_MAX + 1)], counts
+    return [10 ** (low + index * width) for index in range(BINS_MAX + 1)], counts

@@ -18,7 +18,7 @@ EITHER: Final = zlib.MAX_WBITS | 32  # Makes zlib detect gzip or deflate from th
 
 def unzipped(receive: Receive, encoding: str) -> Receive:
     """Wrap `receive` to decompress the body according to its Content-Encoding. Raise Unsupported if that is unknown."""
-    names = [name for each in encoding.lower().split(",") if (name := each.strip()) not in ("", "identity")]
+    names = [name for entry in encoding.lower().split(",") if (name := entry.strip()) not in ("", "identity")]
     if not names:
         return receive
     if len(names) > 1 or names[0] not in ENCODINGS:
@@ -42,14 +42,15 @@ class _Unzipping:
                 if message["type"] != "http.request":
                     return message
                 self._rest, self._has_more = message.get("body", b""), message.get("more_body", False)
-            part = self._next()
+
+            chunk = self._next()
             # After a full chunk, zlib may have more output even without new input.
-            self._is_over = len(part) < PART and not self._rest and not self._has_more
+            self._is_over = len(chunk) < PART and not self._rest and not self._has_more
             if self._is_over and not self._unzip.eof and self._has_begun:
                 raise Malformed("the compressed body is truncated", "send the whole body")
-            if part or self._is_over:
+            if chunk or self._is_over:
                 await asyncio.sleep(0)  # Let other requests run.
-                return {"type": "http.request", "body": part, "more_body": not self._is_over}
+                return {"type": "http.request", "body": chunk, "more_body": not self._is_over}
         return await self._receive()  # After the body, the only remaining message is the disconnect.
 
     _has_begun = False
@@ -58,11 +59,12 @@ class _Unzipping:
         self._has_begun = self._has_begun or bool(self._rest)
         if self._unzip.eof and self._rest:  # A body may consist of several concatenated gzip members.
             self._unzip = zlib.decompressobj(EITHER)
+
         try:
-            part = self._unzip.decompress(self._rest, PART)
+            chunk = self._unzip.decompress(self._rest, PART)
         except zlib.error as error:
             raise Malformed(
                 f"the body cannot be decompressed: {error}", "leave Content-Encoding out, or use gzip"
             ) from None
         self._rest = self._unzip.unconsumed_tail or self._unzip.unused_data
-        return part
+        return chunk

@@ -96,6 +96,7 @@ class Channel(virtual.Channel):
     ) -> Any:
         queue = queue or f"amq.gen-{uuid()}"
         name = self._target.name(queue)
+
         try:
             with limit(patience_s(self._timeout_s)):
                 if passive:
@@ -139,7 +140,11 @@ class Channel(virtual.Channel):
         self._routes.unbind(Binding(exchange, self.typeof(exchange).type, queue, routing_key or ""))
 
     def list_bindings(self) -> Any:
-        return ((it.queue, it.exchange, it.routing_key) for it in self._routes.of() if it.exchange != CONSUMERS)
+        return (
+            (binding.queue, binding.exchange, binding.routing_key)
+            for binding in self._routes.of()
+            if binding.exchange != CONSUMERS
+        )
 
     def queue_delete(self, queue: str, if_unused: bool = False, if_empty: bool = False, **options: Any) -> None:
         with suppress(NotFound):
@@ -171,11 +176,11 @@ class Channel(virtual.Channel):
         Non-AMQP properties are dropped, because they may not be serializable. Invalid Unicode, such as file names that
         are not UTF-8, is escaped in Celery's printable argument headers. The body already has such characters escaped.
         """
-        known = {name: value for name, value in (properties or {}).items() if name in PROPERTIES}
+        amqp_properties = {name: value for name, value in (properties or {}).items() if name in PROPERTIES}
         texts = {name: headers[name] for name in SHOWN if isinstance((headers or {}).get(name), str)}
         escaped = {name: text.encode(errors="backslashreplace").decode() for name, text in texts.items()}
         return super().prepare_message(
-            body, priority, content_type, content_encoding, {**(headers or {}), **escaped}, known
+            body, priority, content_type, content_encoding, {**(headers or {}), **escaped}, amqp_properties
         )
 
     def basic_publish(self, message: Any, exchange: str, routing_key: str, **options: Any) -> None:
@@ -190,12 +195,12 @@ class Channel(virtual.Channel):
             self._publisher.publish([*map(self._target.name, queues)], message, self._options(message), seconds)
 
     def _lookup(self, exchange: str, routing_key: str, default: Any = None) -> list[str]:
-        found: set[str] = set()
+        queues: set[str] = set()
         for binding in self._routes.of(exchange):
             kind = self.exchange_types[binding.kind]
             table = [kind.prepare_bind(binding.queue, exchange, binding.routing_key, None)]
-            found |= kind.lookup(table, exchange, routing_key, None)
-        return sorted(found)
+            queues |= kind.lookup(table, exchange, routing_key, None)
+        return sorted(queues)
 
     def _options(self, message: Mapping[str, Any]) -> dict[str, Any]:
         """Translate a kombu message's priority, expiry, ETA and tenant into Penstock's message options."""
@@ -245,16 +250,17 @@ class Channel(virtual.Channel):
         if cancelled.record is not None:
             self._routes.leave(cancelled.record)
         elif self._routes.is_temporary(cancelled.queue) and all(
-            it.queue != cancelled.queue for it in self._subscriptions.values()
+            subscription.queue != cancelled.queue for subscription in self._subscriptions.values()
         ):
             self._routes.delete_queue(cancelled.queue)
 
     def pull(self) -> None:
         """Start or replace the background thread, so that it leases from exactly the queues that have a consumer."""
-        queues = [*dict.fromkeys(each.name for each in self._subscriptions.values())]
+        queues = [*dict.fromkeys(subscription.name for subscription in self._subscriptions.values())]
         # Keep the current thread if the queues are unchanged, unless an error has stopped it.
         if queues == self._pulled and not (queues and self._pullers[-1].stopped):
             return
+
         if self._pulled:
             self._pullers[-1].stop()
         self._pullers = [puller for puller in self._pullers if puller.is_alive]
@@ -266,11 +272,11 @@ class Channel(virtual.Channel):
 
     def _deliver(self, arrival: Arrival) -> None:
         """Pass a message to the callback of its queue's consumer, or release it if that consumer is gone."""
-        for each in self._subscriptions.values():
-            if each.name == arrival.message.queue:
-                message = self._unpacked(arrival, each.no_ack)
+        for subscription in self._subscriptions.values():
+            if subscription.name == arrival.message.queue:
+                message = self._unpacked(arrival, subscription.no_ack)
                 if message is not None:
-                    each.callback(message)
+                    subscription.callback(message)
                 return
         arrival.give_back()
 
@@ -281,15 +287,16 @@ class Channel(virtual.Channel):
             payload = message.arguments
             payload["properties"]["delivery_tag"] = tag = f"{message.id}@{message.lease}"
             payload["properties"]["delivery_info"]["redelivered"] = message.attempt > 1
-            unpacked = self.Message(payload, channel=self)
+            kombu_message = self.Message(payload, channel=self)
         except (ProtocolError, LookupError, TypeError) as error:
             message.reject("no message of kombu", error)
             arrival.settled()
             return None
+
         self._unacked[tag] = arrival
         if no_ack:
             self.basic_ack(tag)
-        return unpacked
+        return kombu_message
 
     def basic_get(self, queue: str, no_ack: bool = False, **options: Any) -> Any:
         name = self._target.name(queue)
@@ -323,8 +330,8 @@ class Channel(virtual.Channel):
         """Release unsettled messages, and wait until the broker has received all publishes and acks."""
         if not self.closed and not self.connection.is_inherited:
             self._publisher.confirm_group()
-        for part in self._end():
-            part()
+        for wait in self._end():
+            wait()
 
     def collect(self) -> None:
         """Close the channel without waiting for the broker. kombu calls this when the connection is broken."""
@@ -334,7 +341,12 @@ class Channel(virtual.Channel):
         """Stop consuming, and return the functions that wait for all acks and then delete unused queues."""
         if self.closed or self.connection.is_inherited:
             return []
-        leaving = [partial(self._routes.leave, it.record) for it in self._subscriptions.values() if it.record]
+
+        leaving = [
+            partial(self._routes.leave, subscription.record)
+            for subscription in self._subscriptions.values()
+            if subscription.record
+        ]
         self._subscriptions.clear()
         self.pull()
         self.basic_recover()
@@ -342,4 +354,5 @@ class Channel(virtual.Channel):
         for consumer in getters:
             consumer.retire()
         super().close()
+
         return [*(puller.join for puller in self._pullers), *(consumer.flush for consumer in getters), *leaving]

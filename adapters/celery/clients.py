@@ -55,12 +55,12 @@ class Target(NamedTuple):
 
     def name(self, name: str) -> str:
         """Return a valid Penstock name for a Celery queue or table, whose name may contain any characters."""
-        full = f"{self.path}.{name}" if self.path else name
-        plain = re.sub(r"[^A-Za-z0-9._-]", "-", full).lstrip("-")
-        if plain == full and len(full) <= NAME_MAX:
-            return full
+        full_name = f"{self.path}.{name}" if self.path else name
+        cleaned = re.sub(r"[^A-Za-z0-9._-]", "-", full_name).lstrip("-")
+        if cleaned == full_name and len(full_name) <= NAME_MAX:
+            return full_name
         # Append a hash, so that different names stay different after cleaning.
-        return f"{plain[: NAME_MAX - 9]}.{hashlib.sha256(full.encode()).hexdigest()[:8]}"
+        return f"{cleaned[: NAME_MAX - 9]}.{hashlib.sha256(full_name.encode()).hexdigest()[:8]}"
 
 
 _clients: dict[Target, Client] = {}
@@ -69,8 +69,8 @@ _sent: dict[Client, SentTasks] = {}
 _lock = threading.Lock()
 
 
-def client_of(target: Target, others: Iterable[Target] = (), patience_s: float | None = CONNECT_S) -> Client:
-    """Return this process's client for the node `target`. `others` are further nodes of the same broker.
+def client_of(target: Target, other_nodes: Iterable[Target] = (), timeout_s: float | None = CONNECT_S) -> Client:
+    """Return this process's client for the node `target`. `other_nodes` are further nodes of the same broker.
 
     Raise OSError if nothing listens at `target`. Errors from `connect` are passed on.
     """
@@ -79,14 +79,15 @@ def client_of(target: Target, others: Iterable[Target] = (), patience_s: float |
             "eventlet has removed select.poll from this process, and the client of Penstock needs it",
             "start the worker with -P gevent or -P threads",
         )
+
     key = target._replace(path="")
     with _lock:
         if key not in _clients:
             # Without a host, the endpoint may be an SSH login, which needs time for its prompts.
             limit_s = None if target.host is None else left_s()
             retry_for_s = RETRY_FOR_MS / 1000 if limit_s is None else max(limit_s, 1)
-            probe([target], patience_s)
-            endpoints = [*dict.fromkeys(each.endpoint for each in (target, *others))]
+            probe([target], timeout_s)
+            endpoints = [*dict.fromkeys(node.endpoint for node in (target, *other_nodes))]
             client = connect(endpoints if target.host else None, target.user, token=target.token, retry_for=retry_for_s)
             client._connection.retry_for(RETRY_FOR_MS)
             obey_limits(client)
@@ -94,12 +95,12 @@ def client_of(target: Target, others: Iterable[Target] = (), patience_s: float |
         return _clients[key]
 
 
-def probe(targets: Sequence[Target], patience_s: float | None) -> None:
+def probe(targets: Sequence[Target], timeout_s: float | None) -> None:
     """Raise OSError if none of the nodes listens. ZeroMQ would keep retrying, but kombu needs a quick failure."""
     for target in targets:
         try:
             if target.host is not None:
-                socket.create_connection((target.host, target.port), patience_s).close()
+                socket.create_connection((target.host, target.port), timeout_s).close()
             return
         except OSError as error:
             if target is targets[-1]:
@@ -115,7 +116,7 @@ def await_broker(client: Client, seconds: float | None) -> None:
 
 def client_of_any(targets: Sequence[Target]) -> Client:
     """Return a client for one of `targets`, preferring an existing client and then the first node that is listening."""
-    *first, last = sorted(targets, key=lambda each: each._replace(path="") not in _clients)
+    *first, last = sorted(targets, key=lambda candidate: candidate._replace(path="") not in _clients)
     for target in first:
         with suppress(OSError):
             return client_of(target, targets)

@@ -54,12 +54,14 @@ class Publisher:
             for start in range(0, len(queues), SENDS_MAX):
                 self._send(queues[start : start + SENDS_MAX], message, options)
             return
+
         (queue,) = queues
         receipt = self._earlier_attempt(queue, message)
         if receipt is None:
             # Send nothing while the broker is known to be down, or the task would arrive after the caller gave up.
             await_broker(self._client, timeout_s)
             receipt = producer_of(self._client, queue).send(values.pack(message), **options)
+
         self._unconfirmed.append(Sent(receipt, queue, message, options))
         if not (message["headers"].get("group") and self._confirms_at_release()):
             last = self._unconfirmed.pop()
@@ -134,9 +136,11 @@ class Publisher:
         except BaseException:
             # A kombu producer releases its connection first. If that raises, the producer never returns to its own
             # pool, so return it here.
-            held = [each for pool in producers.values() for each in [*pool._dirty]]
-            mine = [each.release for each in held if each.__connection__ is self._connection]
-            for give_back in mine or [release]:
+            active_producers = [producer for pool in producers.values() for producer in [*pool._dirty]]
+            releases = [
+                producer.release for producer in active_producers if producer.__connection__ is self._connection
+            ]
+            for give_back in releases or [release]:
                 give_back()
             raise
         release()

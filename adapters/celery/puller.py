@@ -83,22 +83,22 @@ class Inbox:
     def withdraw(self, puller: Puller) -> list[Arrival]:
         """Remove and return the messages that `puller` added."""
         with self._lock:
-            mine: list[Arrival] = []
-            others: list[Arrival | PenstockError] = []
+            withdrawn: list[Arrival] = []
+            remaining: list[Arrival | PenstockError] = []
             for item in self._items:
                 if isinstance(item, Arrival) and item.puller is puller:
-                    mine.append(item)
+                    withdrawn.append(item)
                 else:
-                    others.append(item)
-            self._items = others
-            return mine
+                    remaining.append(item)
+            self._items = remaining
+            return withdrawn
 
 
 class Puller:
     """Leases messages from `queues` in a thread, and adds them to `inbox`, until `stop` is called.
 
-    The reader of the inbox calls `deliver` for each message. The thread calls `keep` periodically, which recreates
-    temporary queues that have expired.
+    The reader of the inbox calls `deliver` for each message. The thread calls `restore_queues` periodically, which
+    recreates temporary queues that have expired.
     """
 
     def __init__(
@@ -108,13 +108,13 @@ class Puller:
         window: Window,
         inbox: Inbox,
         deliver: Callable[[Arrival], None],
-        keep: Callable[[], None],
+        restore_queues: Callable[[], None],
     ) -> None:
         self.deliver = deliver
         self._window = window
         self._consumer = client._new_consumer(queues, prefetch=0)
         self._inbox = inbox
-        self._keep = keep
+        self._keep = restore_queues
         self.stopped = False
         self._unsettled = 0
         self._thread = threading.Thread(target=self._run, name="penstock-kombu", daemon=True)
@@ -162,6 +162,7 @@ class Puller:
             if not self.stopped:
                 self.stopped = True
                 self._inbox.add([error])
+
         with window.changed:
             window.changed.wait_for(lambda: not self._unsettled)
         # If an ack was refused, the client has already logged it, and the message will be delivered again.
@@ -181,6 +182,7 @@ class Puller:
         first, *others = self._consumer.queues
         # The broker prefers the first queue, so rotate the queues for fairness.
         self._consumer.queues = (*others, first)
+
         arrivals = [Arrival(message, self) for message in messages]
         with self._window.changed:  # Hold the lock, so that messages are not added after `stop` has emptied the inbox.
             self.count(unsettled=len(arrivals))

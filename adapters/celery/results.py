@@ -43,7 +43,7 @@ class Unstored(NamedTuple):
     """The result of a chord's header task that has not been stored yet.
 
     It is written in one transaction with the chord's counters. `row` holds the key, the value and the expected row
-    version. Calling `alone` stores the result separately, which is needed if the row has another version.
+    version. Calling `store_alone` stores the result separately, which is needed if the row has another version.
     """
 
     row: tuple[str, Any, int]
@@ -62,7 +62,7 @@ class ResultBackend(Waiting, BaseKeyValueStoreBackend, SyncBackendMixin):
     def __init__(self, *args: Any, url: str = "penstock://", **options: Any) -> None:
         self._callbacks = Callbacks(partial(self.get_many, max_iterations=1))
         super().__init__(*args, url=url, **options)
-        self._targets = [Target.parse(each) for each in url.split(";")]
+        self._targets = [Target.parse(node_url) for node_url in url.split(";")]
         self._tables: dict[tuple[Client, str], Table] = {}
         self._unstored: dict[str, Unstored | None] = {}  # The results that `mark_as_done` is currently storing, by key.
         self._latest = ("", 0)  # The key and row version of the last result that this backend stored.
@@ -89,7 +89,7 @@ class ResultBackend(Waiting, BaseKeyValueStoreBackend, SyncBackendMixin):
         return self._table(CHORDS, ttl=CHORD_TTL, max_value=VALUE_MAX)
 
     def as_uri(self, include_password: bool = False) -> str:
-        return ";".join(each if include_password else sanitize_url(each) for each in self.url.split(";"))
+        return ";".join(node_url if include_password else sanitize_url(node_url) for node_url in self.url.split(";"))
 
     def exception_safe_to_retry(self, exc: BaseException) -> bool:
         return isinstance(exc, Unreachable) or (isinstance(exc, PenstockError) and exc.retryable)
@@ -110,7 +110,9 @@ class ResultBackend(Waiting, BaseKeyValueStoreBackend, SyncBackendMixin):
     def mget(self, keys: Iterable[str]) -> list[Any]:
         keys = [*keys]
         table = self._results
-        rows = [row for at in range(0, len(keys), ROWS_MAX) for row in table.get_many(keys[at : at + ROWS_MAX])]
+        rows = [
+            row for start in range(0, len(keys), ROWS_MAX) for row in table.get_many(keys[start : start + ROWS_MAX])
+        ]
         return [None if row is None else row.value for row in rows]
 
     def _store_result(
@@ -123,16 +125,18 @@ class ResultBackend(Waiting, BaseKeyValueStoreBackend, SyncBackendMixin):
         meta = self._get_result_meta(result=result, state=state, traceback=traceback, request=request)
         meta["task_id"] = bytes_to_str(task_id)
         key = self.get_key_for_task(task_id)
-        (written, version) = self._latest
-        row = key, self.encode(meta), version if key == written else 0
-        alone = partial(super()._store_result, task_id, result, state, traceback, request, **options)
+        (latest_key, version) = self._latest
+        row = key, self.encode(meta), version if key == latest_key else 0
+        store_alone = partial(super()._store_result, task_id, result, state, traceback, request, **options)
+
         if key in self._unstored:
-            self._unstored[key] = Unstored(row, self._ttl(state), alone)
+            self._unstored[key] = Unstored(row, self._ttl(state), store_alone)
             return result
+
         try:
             version = self._results.put(*row, ttl=self._ttl(state))
         except Conflict:
-            return alone()
+            return store_alone()
         self._latest = key, version if state != states.SUCCESS else 0
         return result
 
@@ -157,8 +161,8 @@ class ResultBackend(Waiting, BaseKeyValueStoreBackend, SyncBackendMixin):
 
         Return whether there were any.
         """
-        found = [each for sent in all_sent() for each in sent.ended()]
-        for message, outcome in found:
+        ended_tasks = [task for sent_tasks in all_sent() for task in sent_tasks.ended()]
+        for message, outcome in ended_tasks:
             request = _request_of(message)
             if super()._get_task_meta_for(request.id)["status"] in states.READY_STATES:
                 continue  # A worker rejected the task and has already stored the reason.
@@ -166,15 +170,15 @@ class ResultBackend(Waiting, BaseKeyValueStoreBackend, SyncBackendMixin):
                 self.mark_as_failure(request.id, WorkerLostError(outcome.reason), request=request)
             else:
                 self.mark_as_revoked(request.id, outcome.reason, request=request)
-        return bool(found)
+        return bool(ended_tasks)
 
     def _set_with_state(self, key: str, value: Any, state: str) -> None:
         self._results.put(key, value, ttl=self._ttl(state))
 
     def _ttl(self, state: str) -> Any:
         """Return how long to keep a result with this state, or None to keep it forever."""
-        own = self.app.conf.get("result_failure_expires") if state == states.FAILURE else None
-        return (self.expires if own is None else own) or None
+        failure_ttl = self.app.conf.get("result_failure_expires") if state == states.FAILURE else None
+        return (self.expires if failure_ttl is None else failure_ttl) or None
 
     def delete(self, key: str) -> None:
         with self._in_time():
@@ -189,7 +193,7 @@ class ResultBackend(Waiting, BaseKeyValueStoreBackend, SyncBackendMixin):
             self._forget_chord(self.get_key_for_chord(header_result_args[0]))
         if not isinstance(header_result_args[1], _regen):  # A lazy generator of results must not be consumed yet.
             header = self.app.GroupResult(*header_result_args)
-            if any(isinstance(each, GroupResult) for each in header.results):
+            if any(isinstance(result, GroupResult) for result in header.results):
                 header.save(backend=self)
 
     def set_chord_size(self, group_id: str, chord_size: int) -> None:
@@ -205,11 +209,13 @@ class ResultBackend(Waiting, BaseKeyValueStoreBackend, SyncBackendMixin):
         """Record that a chord's header task has finished, and send the chord's body after the last one."""
         if not _is_in_chord(request):
             return
+
         chord = self.get_key_for_chord(request.group)
         position = "~" if request.group_index is None else f"{request.group_index:010d}"
-        own = self._unstored.pop(self.get_key_for_task(request.id), None)
-        if not self.task_ended(chord, f"{position}/{request.id}", [state, self.encode_result(result, state)], own):
+        unstored = self._unstored.pop(self.get_key_for_task(request.id), None)
+        if not self.task_ended(chord, f"{position}/{request.id}", [state, self.encode_result(result, state)], unstored):
             return
+
         body = maybe_signature(request.chord, app=self.app)
         try:
             body.delay(self._header_results(request.group, chord))
@@ -219,23 +225,23 @@ class ResultBackend(Waiting, BaseKeyValueStoreBackend, SyncBackendMixin):
             self.chord_error_from_stack(body, error if is_known else ChordError(f"The body cannot run: {error!r}"))
         self._forget_chord(chord)
 
-    def task_ended(self, chord: str, task: str, outcome: Any, own: Unstored | None = None) -> bool:
+    def task_ended(self, chord: str, task: str, outcome: Any, unstored: Unstored | None = None) -> bool:
         """Record that a header task of a chord has finished, and return whether all header tasks have finished.
 
-        If `own` is given, the task's result is stored in the same transaction.
+        If `unstored` is given, the task's result is stored in the same transaction.
         """
         table = self._chords
         try:
             with self._client.transaction() as transaction:
-                if own is not None:
-                    transaction.put(self._results.name, *own.row, ttl=own.ttl)
+                if unstored is not None:
+                    transaction.put(self._results.name, *unstored.row, ttl=unstored.ttl)
                 transaction.put(table.name, f"{chord}{TASKS}{task}", self.encode(outcome), version=0)
                 transaction.add(table.name, chord + ENDED, 1)
                 transaction.add(table.name, chord + SIZE, 0)
             ended, size = transaction.sums
         except Conflict:
-            if own is not None:
-                own.alone()
+            if unstored is not None:
+                unstored.alone()
                 return self.task_ended(chord, task, outcome)
             # This header task has run before and is already counted. Its worker died before the ack, and perhaps before
             # sending the chord's body.
@@ -250,6 +256,7 @@ class ResultBackend(Waiting, BaseKeyValueStoreBackend, SyncBackendMixin):
             with allow_join_result():
                 joined: list[Any] = header.join_native(timeout=self.app.conf.result_chord_join_timeout, propagate=True)
                 return joined
+
         results = []
         for row in self._chords.scan(chord + TASKS):
             state, value = self.decode(row.value)
@@ -273,10 +280,10 @@ def _request_of(message: Any) -> Context:
     """Rebuild a task's request context, including its chord and callbacks, from its message."""
     headers = message["headers"]
     kind = message["content-type"]
-    read = Message(
+    kombu_message = Message(
         message["body"], None, kind, message["content-encoding"], headers=headers, accept=[kind], postencode="utf-8"
     )
-    _, _, links = read.payload
+    _, _, links = kombu_message.payload
     return Context(headers, **links)
 
 

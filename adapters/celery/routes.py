@@ -69,10 +69,10 @@ class Routes:
 
     def bind(self, binding: Binding) -> None:
         with self._lock:
-            is_own = binding.queue in self._own
-            if is_own:
+            is_temporary = binding.queue in self._own
+            if is_temporary:
                 self._own[binding.queue].add(binding)
-            lease = self._lease() if is_own or binding in self._consumers else None
+            lease = self._lease() if is_temporary or binding in self._consumers else None
             try:
                 self._table.put(self._key(binding), [*binding], lease=lease)
             except NotFound:
@@ -148,7 +148,7 @@ class Routes:
         """Restore what a lease that expired has taken with it, and delete the unique queues of dead consumers."""
         with self._lock:
             if self._hold is not None and self._hold.lost:
-                lost = self._hold
+                lost_hold = self._hold
                 self._hold = self._client.hold(LEASE)
                 try:
                     for queue in self._own:
@@ -159,7 +159,8 @@ class Routes:
                     self._hold.abandon()  # The next call starts again.
                     raise
                 finally:
-                    lost.abandon()  # This comes last, because the lease may have survived a restart of the broker.
+                    lost_hold.abandon()  # This comes last, because the lease may have survived a restart of the broker.
+
             if self._consumers and time.monotonic() >= self._sweep_at:
                 self._sweep_at = time.monotonic() + SWEEP_S
                 self._delete_unused()

@@ -51,6 +51,7 @@ class SentTasks:
                     for key in [key for key in self._messages if key[0] == queue]:
                         self._take(*key)
                 self._streams[queue] = ref, OutcomeStream(queue, receipt.log_index)
+
             self._messages[queue, offset] = message
             self._bytes += _size(message)
             while self._bytes > KEPT_BYTES:

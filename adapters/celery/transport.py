@@ -44,13 +44,14 @@ class Transport(virtual.Transport):
     def establish_connection(self) -> Any:
         kombu = self.client
         self.target = Target.of(kombu.hostname, kombu.port, kombu.userid, kombu.password, kombu.virtual_host)
-        others = [Target.parse(url) for url in kombu.alt if "://" in url]
+        other_nodes = [Target.parse(url) for url in kombu.alt if "://" in url]
         seconds = patience_s(kombu.connect_timeout)
         with limit(seconds):
-            self.penstock = client_of(self.target, others, kombu.connect_timeout or None)
+            self.penstock = client_of(self.target, other_nodes, kombu.connect_timeout or None)
             if seconds is not None and not self.penstock._connection.stands:
-                probe([self.target, *others], seconds)
+                probe([self.target, *other_nodes], seconds)
                 await_broker(self.penstock, seconds)
+
         self.routes = Routes(self.penstock, self.target)
         self.inbox = Inbox()
         self._pid = os.getpid()
@@ -87,10 +88,10 @@ class Transport(virtual.Transport):
         self._pull()
         end_s = None if timeout is None else time.monotonic() + timeout
         while not self._deliver_all():
-            left_s = None if end_s is None else end_s - time.monotonic()
-            if left_s is not None and left_s <= 0:
+            remaining_s = None if end_s is None else end_s - time.monotonic()
+            if remaining_s is not None and remaining_s <= 0:
                 raise TimeoutError
-            self.inbox.wakeup.wait(None if left_s is None else round(left_s * 1000) + 1)
+            self.inbox.wakeup.wait(None if remaining_s is None else round(remaining_s * 1000) + 1)
 
     def register_with_event_loop(self, connection: Any, loop: Any) -> None:
         loop.on_tick.add(self._pull)

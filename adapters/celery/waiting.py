@@ -43,24 +43,27 @@ class Rows:
         if self.unread:
             keys = self.unread[:ROWS_MAX]
             request = Request("rows_get", {"rows": [[table.name, key] for key in keys]})
-            answer = yield from read_rows(table._connection, request)
+            reply = yield from read_rows(table._connection, request)
             del self.unread[:ROWS_MAX]
-            self._position = self._position or answer.body["at"]
-            found = [*zip(keys, answer.body["rows"], strict=True)]
+            self._position = self._position or reply.body["at"]
+            entries = [*zip(keys, reply.body["rows"], strict=True)]
         else:
-            where = {"key": next(iter(self.versions))} if len(self.versions) == 1 else {"prefix": self._prefix}
-            args = {"table": table.name, "after": self._position, "limit": ROWS_MAX, "wait_ms": wait_ms, **where}
-            answer = yield from read_rows(table._connection, Request("rows_changes", args, wait_ms=wait_ms))
-            if answer.body["reset"]:  # The node has forgotten some of the changes.
+            selection = {"key": next(iter(self.versions))} if len(self.versions) == 1 else {"prefix": self._prefix}
+            args = {"table": table.name, "after": self._position, "limit": ROWS_MAX, "wait_ms": wait_ms, **selection}
+            reply = yield from read_rows(table._connection, Request("rows_changes", args, wait_ms=wait_ms))
+            if reply.body["reset"]:  # The node has forgotten some of the changes.
                 self.unread = [*self.versions]
                 self._position = 0
                 return []
-            self._position = answer.body["next"]
-            found = [(key, row) for key, _, row in answer.body["changes"]]
-        rows = rows_of([None if row is None else (key, *row) for key, row in found], answer.data)
-        news = [row for row in rows if row is not None and self.versions.get(row.key, row.version) < row.version]
-        self.versions.update((row.key, row.version) for row in news)
-        return news
+            self._position = reply.body["next"]
+            entries = [(key, row) for key, _, row in reply.body["changes"]]
+
+        rows = rows_of([None if row is None else (key, *row) for key, row in entries], reply.data)
+        changed_rows = [
+            row for row in rows if row is not None and self.versions.get(row.key, row.version) < row.version
+        ]
+        self.versions.update((row.key, row.version) for row in changed_rows)
+        return changed_rows
 
 
 class Callbacks:
@@ -98,9 +101,9 @@ class Callbacks:
         while self._latest:
             result, weak = self._latest.pop()
             listeners = result.on_ready.listeners
-            if result._cache is None and any(each is not None for each in listeners):
+            if result._cache is None and any(listener is not None for listener in listeners):
                 self._results[id(result)] = result
-                if not weak and not all(isinstance(each, barrier) for each in listeners):
+                if not weak and not all(isinstance(listener, barrier) for listener in listeners):
                     self._kept[id(result)] = result
 
     def poll(self) -> None:
@@ -112,6 +115,7 @@ class Callbacks:
             results = [*self._results.values()]
         if not results:
             return
+
         metas = dict(self._fetch([result.id for result in results]))
         self._due_s = start_s + max(INTERVAL_S, 10 * (time.monotonic() - start_s))
         for result in results:
@@ -157,14 +161,14 @@ class Waiting:
     def iter_native(self: Any, result: Any, **options: Any) -> Iterator[tuple[str, Any]]:
         """Yield the results of a group as they arrive, and run their callbacks."""
         members: dict[str, list[Any]] = {}
-        for each in result.results:
-            if isinstance(each, ResultSet):
-                yield each.id, each.results
+        for member in result.results:
+            if isinstance(member, ResultSet):
+                yield member.id, member.results
             else:
-                members.setdefault(each.id, []).append(each)
+                members.setdefault(member.id, []).append(member)
         for id, meta in self.get_many(members, **options):
-            for each in members[id]:
-                each._maybe_set_cache(meta)
+            for member in members[id]:
+                member._maybe_set_cache(meta)
             yield id, meta
 
     def get_many(
@@ -188,30 +192,36 @@ class Waiting:
         deadline = Deadline(None if timeout is None else max(0, timeout))
         interval_s = interval or INTERVAL_S
         tick = Deadline(interval_s)
+
         while rows.versions:
-            news: list[PackedRow] = []
+            changed_rows: list[PackedRow] = []
             outage = None
             try:
                 # Reading what is already there does not count as waiting, so each page gets its own short grace.
                 with limit(deadline.left_s), as_operational_error():
                     table = self._results
-                    news = table._run(rows.more(table, deadline.wait_ms(tick.wait_ms(round(interval_s * 1000)))))
+                    changed_rows = table._run(
+                        rows.more(table, deadline.wait_ms(tick.wait_ms(round(interval_s * 1000))))
+                    )
             except Unreachable as error:
                 if timeout is None:
                     raise
                 outage = error
-            for row in news:
+
+            for row in changed_rows:
                 meta = self.decode_result(row.unpacked().value)
                 if on_message is not None:
                     on_message(meta)
                 if meta["status"] in READY_STATES and rows.versions.pop(row.key, 0):
                     yield ids[row.key], meta
+
             if rows.unread and outage is None:
                 continue
             if max_iterations and outage is None:
                 return
             if rows.versions and deadline.over:
                 raise TimeoutError("The operation timed out.") from outage
+
             try:
                 with limit(deadline.left_s):
                     if outage is None:
@@ -226,6 +236,7 @@ class Waiting:
                 if timeout is None and rows.versions:
                     raise
                 outage = error
+
             if outage is not None:
                 log.debug("no results for Celery: %s", outage)
                 time.sleep(PAUSE_S)

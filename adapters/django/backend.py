@@ -96,18 +96,20 @@ class Backend(BaseTaskBackend):
 
     def options_of(self, task: Any) -> dict[str, Any]:
         """Return the options of a task's jobs."""
-        own = {name: value for name in OPTIONS if (value := getattr(task, name, ...)) is not ...}
-        return {**self.options, **own, "priority": bisect_right(PRIORITY_STEPS, task.priority)}
+        task_options = {name: value for name in OPTIONS if (value := getattr(task, name, ...)) is not ...}
+        return {**self.options, **task_options, "priority": bisect_right(PRIORITY_STEPS, task.priority)}
 
     def enqueue(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         outbox, relay = _modules()
         self.validate_task(task)
         _check_call(task, args, kwargs)
+
         token = outbox.new_token()
         queue = task.queue_name
         body = body_of(task, f"{queue}-{token}", normalize_json(args), normalize_json(kwargs), time.time())
         due_s = body["about"]["run_after"]
         spec = with_context(_spec_of(task, self, {"id": token, "due": due_s}))
+
         if outbox.store(spec, body, token) is None:
             client = default_client()
             job = client.submit(queue, body, task=cast(str, spec._replace(unpack=None)), **spec.options)
@@ -119,6 +121,7 @@ class Backend(BaseTaskBackend):
                 except NotFound:
                     client.create_table(relay.TABLE, exist_ok=True)
                     relay.remember(client, token, job, due_s)
+
         result = new_result(task, body, queue, "")
         signals.task_enqueued.send(type(self), task_result=result)
         return result
@@ -130,7 +133,9 @@ class Backend(BaseTaskBackend):
         """Return the id of a result's job, which is a stand-in while the job is in the outbox."""
         _, relay = _modules()
         queue, _, token = result_id.rpartition("-")
-        if in_request(lambda: can_query() and any(relay.waiting_row(it, queue, token) for it in relay.databases())):
+        if in_request(
+            lambda: can_query() and any(relay.waiting_row(alias, queue, token) for alias in relay.databases())
+        ):
             return Parent(f"{relay.STAND_IN}{queue}.{token}/0", None)
         if (job := relay.job_of(default_client(), queue, token)) is None:
             raise TaskResultDoesNotExist(f"{result_id} has expired, or its transaction was rolled back")
@@ -149,20 +154,21 @@ class Backend(BaseTaskBackend):
                     return self._result_of(job, result_id)
         raise TaskResultDoesNotExist(result_id)
 
-    def _result_of(self, first: Job, result_id: str) -> Any:
+    def _result_of(self, first_job: Job, result_id: str) -> Any:
         client = default_client()
-        queue = first.queue
-        job = first.describe()
+        queue = first_job.queue
+        job = first_job.describe()
         while job.retried_as is not None:
             job = client.job(job.retried_as).describe()
         if job.status == JobStatus.EXPIRED and not job.reason:  # The result has expired.
             raise TaskResultDoesNotExist(result_id)
-        answer = client.job(job.id).result() if job.status == JobStatus.DONE else {}
-        body = answer.get("call") or job.arguments or _large_body(*parse_id(job.id))
+
+        outcome = client.job(job.id).result() if job.status == JobStatus.DONE else {}
+        body = outcome.get("call") or job.arguments or _large_body(*parse_id(job.id))
         result = self._new_result(job.task, body, queue, result_id)
         raised = client._run(saved_whole(*parse_id(job.id), RAISED)) if job.failures else None
         add_details(result, job, {} if raised is None else unpack(raised))
-        change(result, _return_value=answer.get("return_value"))
+        change(result, _return_value=outcome.get("return_value"))
         return result
 
     def _new_result(self, path: str | None, body: Any, queue: str, result_id: str) -> Any:
@@ -182,10 +188,10 @@ class Backend(BaseTaskBackend):
                 args, kwargs, _ = parameters.split(kwargs)
             return _run(task, {"args": args, "kwargs": kwargs, "about": about})
 
-        made = PoolTask(run, queue=task.queue_name, name=task.module_path, **self.options_of(task))
-        made._queues = queues
-        made._shares_limit = False
-        return made
+        wrapper = PoolTask(run, queue=task.queue_name, name=task.module_path, **self.options_of(task))
+        wrapper._queues = queues
+        wrapper._shares_limit = False
+        return wrapper
 
 
 def _large_body(queue: str, offset: int) -> Any:
@@ -197,9 +203,16 @@ def _large_body(queue: str, offset: int) -> Any:
 
 
 def _spec_of(task: Any, backend: Backend, options: Mapping[str, Any]) -> JobSpec:
-    own = {"create": True, **backend.options_of(task), **options}
+    job_options = {"create": True, **backend.options_of(task), **options}
     return JobSpec(
-        task.queue_name, task.module_path, own, {}, None, lambda it: unpack(it)["return_value"], task, ["backend"]
+        task.queue_name,
+        task.module_path,
+        job_options,
+        {},
+        None,
+        lambda data: unpack(data)["return_value"],
+        task,
+        ["backend"],
     )
 
 
@@ -248,6 +261,7 @@ def _run(task: Any, body: dict[str, Any]) -> dict[str, Any]:
         refusal = InvalidArgument(str(error))
         mark_refusal(refusal, task.module_path)
         raise (OtherVersion(refusal) if body["about"] else refusal) from None
+
     assert running is not None
     assert running.first_metadata is not None
     result = new_result(task, body, job.queue, job.id)
@@ -255,6 +269,7 @@ def _run(task: Any, body: dict[str, Any]) -> dict[str, Any]:
     workers = [""] * running.first_metadata.failures + [f"{socket.gethostname()}:{os.getpid()}"]
     change(result, status=base.TaskResultStatus.RUNNING, started_at=now, last_attempted_at=now, worker_ids=workers)
     signals.task_started.send(Backend, task_result=result)
+
     try:
         context = [base.TaskContext(task_result=result)] if task.takes_context else []
         value = _value_of(task, [*context, *result.args], result.kwargs)
@@ -267,12 +282,13 @@ def _run(task: Any, body: dict[str, Any]) -> dict[str, Any]:
         trace = "".join(format_exception(error))
         result.errors.append(base.TaskError(exception_class_path=path, traceback=trace))
         with suppress(PenstockError):  # The task's own error matters more. Its class is then guessed from its name.
-            earlier = job._saved.find(RAISED)
-            raised = {**(job._saved.value_of(earlier) if earlier else {}), str(job.attempt): path}
+            saved_errors = job._saved.find(RAISED)
+            raised = {**(job._saved.value_of(saved_errors) if saved_errors else {}), str(job.attempt): path}
             job._saved.save(RAISED, lambda: dict([*raised.items()][-RAISED_MAX:]))
         change(result, status=base.TaskResultStatus.FAILED, finished_at=moment(time.time()))
         signals.task_finished.send_robust(Backend, task_result=result)
         raise
+
     change(result, status=base.TaskResultStatus.SUCCESSFUL, finished_at=moment(time.time()), _return_value=value)
     # An error in a signal receiver must not cause the task to be retried.
     signals.task_finished.send_robust(Backend, task_result=result)

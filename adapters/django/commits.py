@@ -38,9 +38,10 @@ class Commits:
         self._is_dropped = False
         if self._alias not in self._left and not connections[self._alias].in_atomic_block:
             self._start_beating()
+
         for connection in waiting:
-            connection.on_commit(first := partial(self._committed, connection.alias))
-            weakref.finalize(first, self._dropped, connection.alias).atexit = False
+            connection.on_commit(on_commit := partial(self._committed, connection.alias))
+            weakref.finalize(on_commit, self._dropped, connection.alias).atexit = False
             # An exception in an earlier callback drops the later ones, which must not look like a rollback. In a
             # `TestCase`, `captureOnCommitCallbacks` relies on the positions of the callbacks.
             if not connection.atomic_blocks[0]._from_testcase:

@@ -32,19 +32,19 @@ def close_stale_connections() -> None:
 
 
 @contextmanager
-def using(lent: Sequence[Any]) -> Iterator[None]:
+def using(borrowed: Sequence[Any]) -> Iterator[None]:
     """Let this thread or asyncio task use connections that another one has opened."""
-    before = {each.alias: each for each in connections.all(initialized_only=True)}
-    for connection in lent:
+    previous = {existing.alias: existing for existing in connections.all(initialized_only=True)}
+    for connection in borrowed:
         connection.inc_thread_sharing()
         connections[connection.alias] = connection
     try:
         yield
     finally:
-        for connection in lent:
+        for connection in borrowed:
             connection.dec_thread_sharing()
-            if connection.alias in before:
-                connections[connection.alias] = before[connection.alias]
+            if connection.alias in previous:
+                connections[connection.alias] = previous[connection.alias]
             else:
                 del connections[connection.alias]
 
@@ -64,12 +64,12 @@ async def _in_loop() -> AsyncIterator[None]:
 
     The event loop gets the same connection objects, so that what a hook sets on them, such as a schema, applies.
     """
-    of_test = {each.alias: each for each in _of_test.get()}
-    own = [connections.create_connection(alias) for alias in connections if alias not in of_test]
+    test_by_alias = {test_connection.alias: test_connection for test_connection in _of_test.get()}
+    job_connections = [connections.create_connection(alias) for alias in connections if alias not in test_by_alias]
     async with ThreadSensitiveContext():
-        with using(lent := [*of_test.values(), *own]):
-            await sync_to_async((in_thread := ExitStack()).enter_context)(using(lent))
-            for connection in own:
+        with using(borrowed := [*test_by_alias.values(), *job_connections]):
+            await sync_to_async((in_thread := ExitStack()).enter_context)(using(borrowed))
+            for connection in job_connections:
                 in_thread.callback(connection.close)
             try:
                 yield
@@ -88,7 +88,7 @@ def fresh_connections(job: CurrentJob | None = None) -> Any:
 @contextmanager
 def test_connections() -> Iterator[None]:
     """Remember the connections of a running `TestCase` for the coroutines of this worker."""
-    _of_test.set([each for each in connections.all(initialized_only=True) if each.in_atomic_block])
+    _of_test.set([connection for connection in connections.all(initialized_only=True) if connection.in_atomic_block])
     yield
 
 

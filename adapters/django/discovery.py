@@ -26,7 +26,7 @@ def defined(kind: type) -> Iterator[tuple[dict[str, Any], Any]]:
     for name, module in sys.modules.copy().items():
         namespace = {} if name.partition(".")[0] == "penstock" else attributes_of(module)
         # Avoid `isinstance`, which would evaluate lazy objects.
-        yield from ((namespace, each) for each in [*namespace.values()] if issubclass(type(each), kind))
+        yield from ((namespace, value) for value in [*namespace.values()] if issubclass(type(value), kind))
 
 
 def framework_task(path: str) -> Any:
@@ -43,11 +43,11 @@ def framework_tasks() -> dict[str, Any]:
     """Return the Django tasks by dotted path, preferring the original definition to copies made with `using`."""
     from .framework import base
 
-    found: dict[str, Any] = {}
+    tasks: dict[str, Any] = {}
     for namespace, task in defined(base.Task):
-        if task.module_path not in found or namespace.get(task.name) is task:
-            found[task.module_path] = task
-    return found
+        if task.module_path not in tasks or namespace.get(task.name) is task:
+            tasks[task.module_path] = task
+    return tasks
 
 
 def project_handlers() -> list[Any]:
@@ -60,11 +60,11 @@ def project_handlers() -> list[Any]:
 
 def native_tasks() -> dict[str, Task[..., Any]]:
     """Return the `@penstock.task` functions by name. Raise InvalidArgument if two have the same name."""
-    found: dict[str, Task[..., Any]] = {}
+    tasks: dict[str, Task[..., Any]] = {}
     for _, task in defined(Task):
-        if (other := found.setdefault(task.name, task)) is not task:
+        if (namesake := tasks.setdefault(task.name, task)) is not task:
             raise InvalidArgument(
-                f"{other.__module__} and {task.__module__} both have a task called {task.name!r}",
+                f"{namesake.__module__} and {task.__module__} both have a task called {task.name!r}",
                 f'give one of them another name, such as @task(name="{task.__module__}.{task.name}")',
             )
-    return found
+    return tasks

@@ -38,8 +38,8 @@ def can_query() -> bool:
 
 def _thread_of_queries() -> Executor | None:
     """Return the executor that `sync_to_async` would use, or None if it has no thread yet."""
-    if (of_caller := getattr(AsyncToSync.executors, "current", None)) is not None:
-        return cast(Executor, of_caller)
+    if (caller_executor := getattr(AsyncToSync.executors, "current", None)) is not None:
+        return cast(Executor, caller_executor)
     request = SyncToAsync.thread_sensitive_context.get(None)
     pool = SyncToAsync.context_to_thread_executor.get(request) if request else SyncToAsync.single_thread_executor
     return pool if pool is not None and pool._threads else None
@@ -58,11 +58,11 @@ def _loop_hidden() -> Iterator[None]:
 
 def _has_connections(thread: Executor | None) -> bool:
     """Return whether this thread has a transaction, or is itself the `thread` that runs the queries."""
-    blocks = (block for each in connections.all(initialized_only=True) for block in each.atomic_blocks)
+    blocks = (block for connection in connections.all(initialized_only=True) for block in connection.atomic_blocks)
     threads = *getattr(thread, "_threads", ()), getattr(thread, "_work_thread", None)
     if threading.current_thread() in threads:
         return True
-    if has_transaction := not all(it._from_testcase for it in blocks):
+    if has_transaction := not all(block._from_testcase for block in blocks):
         warn_of_outer_schema()
     return has_transaction
 
@@ -70,14 +70,15 @@ def _has_connections(thread: Executor | None) -> bool:
 def _with_schema(function: Callable[[], T]) -> Callable[[], T]:
     """Wrap a function so that it has the schema of the code that has called `asyncio.run`, in any thread."""
     with _loop_hidden():  # The code around the loop of an ASGI server belongs to no request.
-        around = {} if SyncToAsync.thread_sensitive_context.get(None) else chosen_tenants()
-    return partial(with_tenants, function, around, chosen_tenants())
+        outer_tenants = {} if SyncToAsync.thread_sensitive_context.get(None) else chosen_tenants()
+    return partial(with_tenants, function, outer_tenants, chosen_tenants())
 
 
 async def await_in_request(function: Callable[[], T]) -> T:
     """Call a function where the caller's database connections are. Unlike `in_request`, let the event loop go on."""
     if can_query():
         return function()
+
     thread = _thread_of_queries()
     function = _with_schema(function)
     with _loop_hidden():
@@ -94,15 +95,18 @@ def in_request(function: Callable[[], T], is_optional: bool = False) -> T:
     """
     if can_query():
         return function()
+
     thread = _thread_of_queries()
     function = _with_schema(function)
     with _loop_hidden():
         if _has_connections(thread):
             return function()
+
     try:
         future = None if thread is None else thread.submit(copy_context().run, function)
     except RuntimeError:  # The request is over.
         future = None
+
     if future is not None and not wait([future], BUSY_S).done and future.cancel():
         error = Timeout("the thread with the database connections is busy", "write `await task.aenqueue(...)`")
         if not is_optional:
@@ -117,29 +121,31 @@ def run_in(loop: asyncio.AbstractEventLoop, awaitable: Awaitable[Any]) -> Any:
 
     Its `sync_to_async` calls, and so its queries, run in the calling thread.
     """
-    over = threading.Event()
-    thread = None if loop.is_running() else threading.Thread(target=_drive, args=[loop, over], daemon=True)
+    finished = threading.Event()
+    thread = None if loop.is_running() else threading.Thread(target=_drive, args=[loop, finished], daemon=True)
     # `async_to_sync` uses the loop that has called this thread, and otherwise creates a loop for this call alone.
     caller = SyncToAsync.threadlocal
-    before = {**vars(SyncToAsync.threadlocal)}
+    saved_state = {**vars(SyncToAsync.threadlocal)}
     caller.main_event_loop, caller.main_event_loop_pid = loop, os.getpid()
+
     if thread is not None:
         loop.call_soon((started := threading.Event()).set)
         thread.start()
         started.wait()
+
     try:
         return async_to_sync(cancellable)(awaitable)
     finally:
         vars(caller).clear()
-        vars(caller).update(before)
+        vars(caller).update(saved_state)
         if thread is not None:
-            loop.call_soon_threadsafe(over.set)
+            loop.call_soon_threadsafe(finished.set)
             loop.call_soon_threadsafe(loop.stop)
             thread.join()
 
 
-def _drive(loop: asyncio.AbstractEventLoop, over: threading.Event) -> None:
-    while not over.is_set():  # A task may stop the loop itself, or raise SystemExit through it.
+def _drive(loop: asyncio.AbstractEventLoop, finished: threading.Event) -> None:
+    while not finished.is_set():  # A task may stop the loop itself, or raise SystemExit through it.
         try:
             loop.run_forever()
         except (SystemExit, KeyboardInterrupt):

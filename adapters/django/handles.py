@@ -79,7 +79,7 @@ class PendingJob(Handle):
 
     def _find_in_time(self, deadline: Deadline) -> Job | None:
         job = self._find()
-        if job is None and any(each.in_atomic_block for each in connections.all(initialized_only=True)):
+        if job is None and any(connection.in_atomic_block for connection in connections.all(initialized_only=True)):
             raise InvalidArgument("the job cannot run before its transaction has committed", "wait after the commit")
         if job is None and deadline.over:
             raise Timeout("the job is still in the outbox", "is `manage.py penstock_pool` running?")
@@ -141,8 +141,8 @@ class AsyncPendingJob(Handle):
         return await (await self._awaited(deadline)).result(deadline.left_s, remove=remove)
 
     async def _awaited(self, deadline: Deadline) -> AsyncJob:
-        while (found := await await_in_request(partial(self._pending._find_in_time, deadline))) is None:
+        while (sync_job := await await_in_request(partial(self._pending._find_in_time, deadline))) is None:
             await asyncio.sleep(LOOK_S)
-        job = (await defaults.async_client())._one_job(found._ref, found.offset)
-        job._unpack = found._unpack
+        job = (await defaults.async_client())._one_job(sync_job._ref, sync_job.offset)
+        job._unpack = sync_job._unpack
         return job

@@ -43,27 +43,40 @@ def store(spec: JobSpec, args: Any, token: str = "") -> PendingJob | None:
 
 
 def _store(spec: JobSpec, args: Any, token: str) -> PendingJob | None:
-    around = _in_transactions()
-    if not around and not any(is_stand_in(it.id) for it in parents_of(spec.options.get("after"))):
+    open_connections = _in_transactions()
+    if not open_connections and not any(is_stand_in(parent.id) for parent in parents_of(spec.options.get("after"))):
         return None
+
     call = _call_of(spec, args)
     usable = databases()
     preferred = router.db_for_write(OutboxJob)
     if not usable:
         raise ImproperlyConfigured("The database routers must let one database migrate the application 'penstock'.")
-    own = min((it for it in around if it.alias in usable), key=lambda it: it.alias != preferred, default=None)
-    if own is not None:
-        alias = own.alias
+    outbox_connection = min(
+        (connection for connection in open_connections if connection.alias in usable),
+        key=lambda connection: connection.alias != preferred,
+        default=None,
+    )
+    if outbox_connection is not None:
+        alias = outbox_connection.alias
     elif preferred in usable:
         alias = preferred
     else:
         alias = usable[0]
+
     # Without autocommit, Django has no on_commit hook, so `manage.py penstock_pool` submits the job later.
-    waiting = [it for it in around if _has_hooks(it)] if own is None or _has_hooks(own) else []
-    if others := [it.alias for it in waiting if it is not own]:
-        call = call._replace(waits=others, is_ahead=own is None)
-    elif own is None and around:
-        raise ImproperlyConfigured(f"The database {around[0].alias!r} has no autocommit, so it needs the outbox table.")
+    waiting = (
+        [connection for connection in open_connections if _has_hooks(connection)]
+        if outbox_connection is None or _has_hooks(outbox_connection)
+        else []
+    )
+    if other_aliases := [connection.alias for connection in waiting if connection is not outbox_connection]:
+        call = call._replace(waits=other_aliases, is_ahead=outbox_connection is None)
+    elif outbox_connection is None and open_connections:
+        raise ImproperlyConfigured(
+            f"The database {open_connections[0].alias!r} has no autocommit, so it needs the outbox table."
+        )
+
     row = OutboxJob.objects.using(alias).create(
         token=token or new_token(),
         queue=spec.queue,
@@ -71,10 +84,11 @@ def _store(spec: JobSpec, args: Any, token: str) -> PendingJob | None:
         replaces=call.options["id"] if if_exists_of(call.options) == REPLACE else "",
         sweep_at=timezone.now() + FIRST_SWEEP,
     )
-    if others:
+
+    if other_aliases:
         Commits(row, waiting)
-    elif own is not None and own.in_atomic_block:
-        own.on_commit(partial(relay_after_commit, row))
+    elif outbox_connection is not None and outbox_connection.in_atomic_block:
+        outbox_connection.on_commit(partial(relay_after_commit, row))
     return PendingJob(row, spec.unpack)
 
 
@@ -84,22 +98,24 @@ async def astore(spec: JobSpec, args: Any) -> tuple[JobSpec, AsyncPendingJob | N
     The `on_enqueue` hooks run in the same thread, where they see the database connections of the request.
     """
 
-    def hooked() -> tuple[JobSpec, AsyncPendingJob | None]:
-        pending = store(made := with_context(spec), args)
-        return made, None if pending is None else AsyncPendingJob(pending)
+    def run_hooks_and_store() -> tuple[JobSpec, AsyncPendingJob | None]:
+        pending = store(full_spec := with_context(spec), args)
+        return full_spec, None if pending is None else AsyncPendingJob(pending)
 
-    return await await_in_request(hooked)
+    return await await_in_request(run_hooks_and_store)
 
 
 def _in_transactions() -> list[Any]:
     """Return the connections that have an open transaction. The transaction of a `TestCase` does not count."""
     return [
-        each
-        for each in sorted(connections.all(initialized_only=True), key=lambda each: each.alias != DEFAULT_DB_ALIAS)
+        connection
+        for connection in sorted(
+            connections.all(initialized_only=True), key=lambda connection: connection.alias != DEFAULT_DB_ALIAS
+        )
         if (
-            not all(block._from_testcase for block in each.atomic_blocks)
-            if each.in_atomic_block
-            else each.connection is not None and not each.autocommit
+            not all(block._from_testcase for block in connection.atomic_blocks)
+            if connection.in_atomic_block
+            else connection.connection is not None and not connection.autocommit
         )
     ]
 
@@ -115,14 +131,16 @@ def _call_of(spec: JobSpec, args: Any) -> Call:
     A relative delay becomes an absolute due time, so that it does not depend on when the job is relayed.
     """
     spec, body = job_for(OUTBOX, spec.queue, args, spec, spec.options)
-    given = with_headers(spec.options, spec.headers)
+    options = with_headers(spec.options, spec.headers)
     properties = spec.pack(body).args
     if "tenant" in properties:
-        given["tenant"] = properties["tenant"]
-    given.pop("delay", None)
+        options["tenant"] = properties["tenant"]
+    options.pop("delay", None)
     if "delay_ms" in properties or "due_ms" in properties:
         now_s = defaults.test_clocks[-1]() if defaults.test_clocks else time.time()
-        given["due"] = properties.get("due_ms", 1000 * now_s + properties.get("delay_ms", 0)) / 1000
+        options["due"] = properties.get("due_ms", 1000 * now_s + properties.get("delay_ms", 0)) / 1000
     if "after" in properties:
-        given["after"] = [[*it] if it.incarnation is not None else it.id for it in parents_of(spec.options["after"])]
-    return Call(str(spec.task), args, given)
+        options["after"] = [
+            [*parent] if parent.incarnation is not None else parent.id for parent in parents_of(spec.options["after"])
+        ]
+    return Call(str(spec.task), args, options)

@@ -106,29 +106,31 @@ def relay(row: OutboxJob) -> None:
     client = default_client()
     call = call_of(row)
     if call.options.get("after"):
-        if (linked := _with_parents(client, call)) is None:
+        if (linked_call := _with_parents(client, call)) is None:
             log.error("%s is dropped, because the transaction of a job that it waits for was rolled back", row)
             OutboxJob.objects.using(row._state.db).filter(token=row.token).delete()
             return
-        call = linked
+        call = linked_call
+
     try:
-        found = _submit(client, row, call)
+        job = _submit(client, row, call)
     except NotFound:
         create = call.options.get("create", False)
         if create is not False:
             with suppress(AlreadyExists):
                 client._run(create_queue(row.queue, pack_options({} if create is True else create), False, None))
         client.create_table(TABLE, exist_ok=True)
-        found = _submit(client, row, call)
+        job = _submit(client, row, call)
+
     OutboxJob.objects.using(row._state.db).filter(token=row.token).delete()
-    remember(client, row.token, found, call.options.get("due"))
+    remember(client, row.token, job, call.options.get("due"))
 
 
 def _with_parents(client: Client, call: Call) -> Call | None:
     """Replace the stand-ins among a job's parents with ids. Return None if one of these parents will never exist."""
     ids: dict[str, Parent] = {}
-    after = [Parent(it, None) if isinstance(it, str) else Parent(*it) for it in call.options["after"]]
-    for stand_in in filter(is_stand_in, (it.id for it in after)):
+    after = [Parent(entry, None) if isinstance(entry, str) else Parent(*entry) for entry in call.options["after"]]
+    for stand_in in filter(is_stand_in, (entry.id for entry in after)):
         queue, _, token = stand_in.removeprefix(STAND_IN).partition("/")[0].rpartition(".")
         for parent in filter(None, (waiting_row(alias, queue, token) for alias in databases())):
             if call_of(parent).waits:
@@ -138,11 +140,13 @@ def _with_parents(client: Client, call: Call) -> Call | None:
             return None
         ids[stand_in] = job._as_parent()
 
-    def renamed(it: ParentValue) -> ParentValue:
-        return ParentValue.of(ids.get(it.id, it).id, it.place, it.number, it.is_pickled)
+    def resolve_parent(value: ParentValue) -> ParentValue:
+        return ParentValue.of(ids.get(value.id, value).id, value.place, value.number, value.is_pickled)
 
-    after = [ids.get(it.id, it) for it in after]
-    return call._replace(args=replaced(call.args, ParentValue, renamed), options={**call.options, "after": after})
+    after = [ids.get(entry.id, entry) for entry in after]
+    return call._replace(
+        args=replaced(call.args, ParentValue, resolve_parent), options={**call.options, "after": after}
+    )
 
 
 def _submit(client: Client, row: OutboxJob, call: Call) -> Job | str:
@@ -150,6 +154,7 @@ def _submit(client: Client, row: OutboxJob, call: Call) -> Job | str:
     options = {name: value for name, value in call.options.items() if name not in ("create", "if_exists", "once")}
     id = options["id"] = options.get("id") or row.token
     task: Any = JobSpec(row.queue, call.task, {}, has_context=True)  # The hooks ran when the job was enqueued.
+
     if call.options.get("once") is None and call.options.get("if_exists", "error") in ("error", "return"):
         try:
             with client.transaction() as transaction:
@@ -174,33 +179,34 @@ def _submit(client: Client, row: OutboxJob, call: Call) -> Job | str:
     return job_of(client, row.queue, row.token) or id
 
 
-def remember(client: Client, token: str, found: Job | str, due_s: float | None) -> None:
+def remember(client: Client, token: str, job: Job | str, due_s: float | None) -> None:
     """Record in the broker which job (by offset or id) was submitted for an outbox token.
 
-    The record is kept until KEPT_S after the job is due. The incarnation of the job's queue has a row of its own,
+    The record is kept until `RETENTION_S` after the job is due. The incarnation of the job's queue has its own row,
     which earlier releases ignore.
     """
     ttl = KEPT_S + max(0.0, (due_s or 0.0) - time.time())
     with client.transaction() as transaction:
-        transaction.put(TABLE, token, found if isinstance(found, str) else found.offset, ttl=ttl)
-        if not isinstance(found, str):
-            if found._ref.incarnation is None:
-                client._run(found._ref.ask())
-            transaction.put(TABLE, f"{token}/queue", found._ref.incarnation, ttl=ttl)
+        transaction.put(TABLE, token, job if isinstance(job, str) else job.offset, ttl=ttl)
+        if not isinstance(job, str):
+            if job._ref.incarnation is None:
+                client._run(job._ref.ask())
+            transaction.put(TABLE, f"{token}/queue", job._ref.incarnation, ttl=ttl)
 
 
 def job_of(client: Client, queue: str, token: str) -> Job | None:
     """Return the job with this token, or None if the broker does not know it."""
-    found: int | str | None = token
+    offset_or_id: int | str | None = token
     ref = QueueRef(queue)
     with suppress(NotFound):
-        row, of_queue = client._run(get_rows(client._connection, TABLE, [token, f"{token}/queue"]))
-        found = token if row is None else row.value
-        ref.incarnation = of_queue and of_queue.value
-    if isinstance(found, str):
+        row, queue_row = client._run(get_rows(client._connection, TABLE, [token, f"{token}/queue"]))
+        offset_or_id = token if row is None else row.value
+        ref.incarnation = queue_row and queue_row.value
+
+    if isinstance(offset_or_id, str):
         with suppress(NotFound):
-            found = client._run(ref.tie(find_jobs(queue, [found])))[0]
-    return client._one_job(ref, found) if isinstance(found, int) else None
+            offset_or_id = client._run(ref.tie(find_jobs(queue, [offset_or_id])))[0]
+    return client._one_job(ref, offset_or_id) if isinstance(offset_or_id, int) else None
 
 
 def databases() -> list[str]:
@@ -255,20 +261,21 @@ def sweep(alias: str, is_eager: bool = False) -> int:
 def _is_ready(row: OutboxJob) -> bool:
     """Return whether a row may be submitted. A row that waits for other databases is left to its process."""
     call = call_of(row)
-    same = OutboxJob.objects.using(row._state.db).filter(pk=row.pk)
+    same_row = OutboxJob.objects.using(row._state.db).filter(pk=row.pk)
     if not call.waits:
         return True
     if row.error != WAITING:
-        same.update(error=WAITING, sweep_at=timezone.now() + SILENT)
+        same_row.update(error=WAITING, sweep_at=timezone.now() + SILENT)
         return False
-    died = f"its process has died before it had seen the commit of {', '.join(map(repr, call.waits))}"
+
+    reason = f"its process has died before it had seen the commit of {', '.join(map(repr, call.waits))}"
     if call.is_ahead:
-        log.error("%s with the task %s is dropped, because %s", row, call.task, died)
-        same.filter(error=WAITING).delete()
+        log.error("%s with the task %s is dropped, because %s", row, call.task, reason)
+        same_row.filter(error=WAITING).delete()
         return False
-    if is_taken := bool(same.filter(error=WAITING).update(call=Call(*call[:3]).pack(), error="")):
-        log.warning("%s is submitted, although %s", row, died)
-    return is_taken
+    if is_claimed := bool(same_row.filter(error=WAITING).update(call=Call(*call[:3]).pack(), error="")):
+        log.warning("%s is submitted, although %s", row, reason)
+    return is_claimed
 
 
 class Sweeper:

@@ -90,12 +90,17 @@ def add_details(result: Any, job: JobDetails, raised: Mapping[str, str]) -> None
     status = statuses.RUNNING if job.status in IN_HAND else statuses.READY
     if job.status not in UNFINISHED:
         status = statuses.SUCCESSFUL if job.status == JobStatus.DONE else statuses.FAILED
+
     leases = [step for step in job.history if step.what == "leased"]
     failures = [step for step in job.history if step.what in _FAILURES and step.attempt]
-    last = job.error or {}
-    errors = [_error(it.reason or it.what, last, it is failures[-1], raised.get(str(it.attempt))) for it in failures]
+    last_error = job.error or {}
+    errors = [
+        _error(step.reason or step.what, last_error, step is failures[-1], raised.get(str(step.attempt)))
+        for step in failures
+    ]
     if status == statuses.FAILED and job.status != JobStatus.DEAD:
         errors.append(base.TaskError(exception_class_path=_NO_EXCEPTION, traceback=job.reason or job.status))
+
     change(
         result,
         status=status,
@@ -108,13 +113,13 @@ def add_details(result: Any, job: JobDetails, raised: Mapping[str, str]) -> None
     )
 
 
-def _error(reason: str, last: Mapping[str, Any], is_last: bool, known: str | None) -> Any:
+def _error(reason: str, last_error: Mapping[str, Any], is_last: bool, known_path: str | None) -> Any:
     """Return the `TaskError` of a failed attempt.
 
-    The broker keeps only the last attempt's traceback. Unless the class path is `known`, it is sought there.
+    The broker keeps only the last attempt's traceback. Without a `known_path`, the class path is sought there.
     """
     name = reason.partition(":")[0]
-    trace = str(last.get("traceback") or "")
+    trace = str(last_error.get("traceback") or "")
     paths = re.findall(rf"(?m)^([\w.]+\.{re.escape(name)})(?::|$)", trace)
     is_builtin = isinstance(kind := getattr(builtins, name, None), type) and issubclass(kind, BaseException)
     if paths:
@@ -123,4 +128,4 @@ def _error(reason: str, last: Mapping[str, Any], is_last: bool, known: str | Non
         path = f"builtins.{name}"
     else:
         path = _NO_EXCEPTION
-    return base.TaskError(exception_class_path=known or path, traceback=trace if is_last and trace else reason)
+    return base.TaskError(exception_class_path=known_path or path, traceback=trace if is_last and trace else reason)

@@ -21,30 +21,34 @@ T = TypeVar("T")
 def chosen_tenants() -> dict[str, Any]:
     """Return the tenant of each of the caller's connections that is not in the public schema."""
     public = getattr(settings, "PUBLIC_SCHEMA_NAME", "public")
-    known = connections.all(initialized_only=True)
-    return {it.alias: it.tenant for it in known if hasattr(it, "set_tenant") and it.schema_name != public}
+    initialized = connections.all(initialized_only=True)
+    return {
+        connection.alias: connection.tenant
+        for connection in initialized
+        if hasattr(connection, "set_tenant") and connection.schema_name != public
+    }
 
 
 def warn_of_outer_schema() -> None:
     """Say that a job gets the schema from around the event loop. The coroutine may have chosen another."""
-    if any(hasattr(it, "set_tenant") for it in connections.all(initialized_only=True)):
+    if any(hasattr(connection, "set_tenant") for connection in connections.all(initialized_only=True)):
         warn_once(
             "a job from inside asyncio.run gets the schema of the code around that call, whichever schema the "
             "coroutine's queries use: with async_to_sync instead of asyncio.run, they share one schema"
         )
 
 
-def with_tenants(function: Callable[[], T], around: Mapping[str, Any], of_loop: Mapping[str, Any]) -> T:
-    """Call a function with the tenants from `around` the event loop, unless this thread has tenants of its own.
+def with_tenants(function: Callable[[], T], outer_tenants: Mapping[str, Any], loop_tenants: Mapping[str, Any]) -> T:
+    """Call a function with the tenants from outside the event loop, unless this thread has tenants of its own.
 
-    The tenants `of_loop` only cause a warning, because concurrent requests may share a coroutine's connections.
+    The `loop_tenants` only cause a warning, because concurrent requests may share a coroutine's connections.
     """
     with ExitStack() as stack:
-        for alias in around.keys() - chosen_tenants().keys():
+        for alias in outer_tenants.keys() - chosen_tenants().keys():
             stack.callback(connections[alias].set_tenant, connections[alias].tenant)
-            connections[alias].set_tenant(around[alias])
+            connections[alias].set_tenant(outer_tenants[alias])
             warn_of_outer_schema()
-        for alias, tenant in {**around, **of_loop}.items():
+        for alias, tenant in {**outer_tenants, **loop_tenants}.items():
             if (schema := connections[alias].schema_name) != tenant.schema_name:
                 warn_once(
                     f"a coroutine runs its queries and on_enqueue hooks in the schema {schema!r}, not in "

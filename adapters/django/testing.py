@@ -43,9 +43,9 @@ class Broker(testing.Broker):
         _sweep()
         while True:
             by_queue = self._by_queue(tasks)
-            more = copy_context().run(self._run_tasks, by_queue, None, None, until_empty)
-            ran = ran.plus(more)
-            if not _sweep() and (not more.done or by_queue.keys() == self._by_queue(tasks).keys()):
+            round_counts = copy_context().run(self._run_tasks, by_queue, None, None, until_empty)
+            ran = ran.plus(round_counts)
+            if not _sweep() and (not round_counts.done or by_queue.keys() == self._by_queue(tasks).keys()):
                 return ran
 
     async def arun_jobs(self, *, until_empty: bool = False) -> testing.Ran:
@@ -53,27 +53,29 @@ class Broker(testing.Broker):
         return await self._beside_loop(partial(self.run_jobs, until_empty=until_empty))
 
     async def _beside_loop(self, run: Callable[[], testing.Ran]) -> testing.Ran:
-        lent = await sync_to_async(connections.all)()
+        borrowed = await sync_to_async(connections.all)()
 
         def with_connections() -> testing.Ran:
-            with using(lent):
+            with using(borrowed):
                 return run()
 
         return await super()._beside_loop(with_connections)
 
-    def _advance(self, end: Callable[[], int | None]) -> bool:
+    def _advance(self, get_end_ms: Callable[[], int | None]) -> bool:
         with suppress(SynchronousOnlyOperation):  # In an async test, the jobs keep their due times in the outbox.
             _sweep()
-        return super()._advance(end)
+        return super()._advance(get_end_ms)
 
     def _by_queue(self, tasks: dict[str, Task[..., Any]]) -> dict[str, dict[str, Task[..., Any]]]:
         client = self._worker_client()
-        queues = [each.name for each in client.list_queues() if not each.name.endswith(DEAD_SUFFIX)]
-        found = {queue: {name: task for name, task in tasks.items() if serves(task, queue)} for queue in queues}
-        return {queue: some for queue, some in found.items() if some}
+        queues = [info.name for info in client.list_queues() if not info.name.endswith(DEAD_SUFFIX)]
+        by_queue = {queue: {name: task for name, task in tasks.items() if serves(task, queue)} for queue in queues}
+        return {queue: queue_tasks for queue, queue_tasks in by_queue.items() if queue_tasks}
 
 
 def _sweep() -> int:
     """Submit the jobs in the outboxes of the databases that this test has used, and return how many there were."""
-    used = [each.alias for each in connections.all(initialized_only=True) if each.connection is not None]
+    used = [
+        connection.alias for connection in connections.all(initialized_only=True) if connection.connection is not None
+    ]
     return sum(sweep(alias, is_eager=True) for alias in databases() if alias in used and has_outbox(alias))

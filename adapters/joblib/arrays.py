@@ -30,14 +30,16 @@ def run(call: bytes) -> Any:
 
 def shared_arrays(batch: Any) -> Counter[int]:
     """Return the ids of the large arrays and tables that several calls of a batch share, with the number of calls."""
-    given = [it for _, args, kwargs in getattr(batch, "items", ()) for it in _by_id(args, kwargs).values()]
-    counts = Counter(map(id, given))
-    objects = {id(it): it for it in given}
+    arguments = [
+        argument for _, args, kwargs in getattr(batch, "items", ()) for argument in _by_id(args, kwargs).values()
+    ]
+    counts = Counter(map(id, arguments))
+    objects = {id(argument): argument for argument in arguments}
     return Counter({key: count for key, count in counts.items() if count > 1 and _is_large(objects[key])})
 
 
 def _by_id(args: Any, kwargs: Any) -> dict[int, Any]:
-    return {id(it): it for it in (*args, *kwargs.values())}
+    return {id(argument): argument for argument in (*args, *kwargs.values())}
 
 
 def _is_large(value: Any) -> bool:
@@ -51,13 +53,16 @@ def run_isolated(batch: Any) -> Any:
 
     joblib's own workers get such an array read-only.
     """
-    left = shared_arrays(batch)
+    remaining_uses = shared_arrays(batch)
 
     def call(function: Any, /, *args: Any, **kwargs: Any) -> Any:
-        given = _by_id(args, kwargs)
-        left.subtract(given.keys() & left.keys())
-        own = {key: deepcopy(it) if left[key] else it for key, it in given.items()}
-        return function(*[own[id(it)] for it in args], **{name: own[id(it)] for name, it in kwargs.items()})
+        arguments = _by_id(args, kwargs)
+        remaining_uses.subtract(arguments.keys() & remaining_uses.keys())
+        copies = {key: deepcopy(argument) if remaining_uses[key] else argument for key, argument in arguments.items()}
+        return function(
+            *[copies[id(argument)] for argument in args],
+            **{name: copies[id(argument)] for name, argument in kwargs.items()},
+        )
 
     batch.items = [(call, (function, *args), kwargs) for function, args, kwargs in batch.items]
     return batch()

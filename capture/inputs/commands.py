@@ -37,73 +37,87 @@ _NOT_READ: Final = re.compile(r"\.([ch](c|h|pp|xx)?|f(or|\d\d)?|cu|rs|go|o|log)$
 _Named = tuple[list[str], list[str], dict[str, list[str]]]
 
 
-def used_by_command(event: str, about: tuple[Any, ...]) -> tuple[list[str], list[str], list[str]]:
+def used_by_command(event: str, event_args: tuple[Any, ...]) -> tuple[list[str], list[str], list[str]]:
     """Return what the command of an audit event, its scripts and its programs may use.
 
-    These are the paths that they name, the paths at which a new library would take effect, and their variables.
+    The result has three lists: the paths that they name, the paths at which a new library would take effect, and
+    their environment variables.
     """
-    words = [*map(os.fsdecode, about[:1] if event == "os.system" else about[1])]
-    directory = os.fsdecode(about[2] or "") if event == "subprocess.Popen" else ""
+    argv = [*map(os.fsdecode, event_args[:1] if event == "os.system" else event_args[1])]
+    directory = os.fsdecode(event_args[2] or "") if event == "subprocess.Popen" else ""
     parts = [
-        part.strip("'\"") for word in words for part in re.findall(r"""'[^']*'|"[^"]*"|[^\s=<>|;&()'"]+""", word[:4096])
+        part.strip("'\"") for word in argv for part in re.findall(r"""'[^']*'|"[^"]*"|[^\s=<>|;&()'"]+""", word[:4096])
     ]
-    names = [os.path.join(directory, each) for each in dict.fromkeys([*words, *parts]) if 0 < len(each) < 4096]
-    places = [directory]
-    for place in [after for word, after in pairwise(parts) if word == "cd"][:SCRIPTS_MAX]:
-        places.append(os.path.join(places[-1], place))
-        names += filter(os.path.isfile, (os.path.join(places[-1], each) for each in parts))
-    names += [match for each in names if "*" in each for match in glob.glob(each)]
+
+    names = [os.path.join(directory, word) for word in dict.fromkeys([*argv, *parts]) if 0 < len(word) < 4096]
+    directories = [directory]
+    for cd_target in [after for word, after in pairwise(parts) if word == "cd"][:SCRIPTS_MAX]:
+        directories.append(os.path.join(directories[-1], cd_target))
+        names += filter(os.path.isfile, (os.path.join(directories[-1], part) for part in parts))
+    names += [match for pattern in names if "*" in pattern for match in glob.glob(pattern)]
     modules = [after.replace(".", "/") for word, after in pairwise(parts) if word == "-m"]
-    names += [os.path.join(directory, each + ending) for each in modules for ending in (".py", "/__main__.py")]
-    shell = words if event == "os.system" else [after for word, after in pairwise(words) if word == "-c"]
-    found = _programs_in("\n".join([" ".join(parts), *shell]))
-    names += found.values()
-    texts = [*words]
+    names += [os.path.join(directory, module + ending) for module in modules for ending in (".py", "/__main__.py")]
+
+    shell_commands = argv if event == "os.system" else [after for word, after in pairwise(argv) if word == "-c"]
+    programs = _programs_in("\n".join([" ".join(parts), *shell_commands]))
+    names += programs.values()
+
+    texts = [*argv]
     seen = {*names}
     for name in names:  # The list grows while the scripts are read.
-        if len(texts) - len(words) < SCRIPTS_MAX and (text := _script(name)):
+        if len(texts) - len(argv) < SCRIPTS_MAX and (text := _script(name)):
             texts.append(text)
-            places.append(os.path.dirname(name))
-            found |= _programs_in(text) if name.endswith("sh") or re.match(r"#!.*sh\b", text) else {}
-            named = [*_files_in(text, [directory, os.path.dirname(name)]), *found.values()]
-            names += (new := [each for each in named if each not in seen])
-            seen.update(new)
+            directories.append(os.path.dirname(name))
+            programs |= _programs_in(text) if name.endswith("sh") or re.match(r"#!.*sh\b", text) else {}
+            referenced = [*_files_in(text, [directory, os.path.dirname(name)]), *programs.values()]
+            names += (new_names := [path for path in referenced if path not in seen])
+            seen.update(new_names)
+
     variables = {"".join(groups) for text in texts for groups in _VARIABLE.findall(text)}
-    variables.update(IN_PATH + name for name in found)
-    if _UNSIZED.search("\n".join([" ".join(words), *texts[len(words) :]]).replace("\\\n", " ")):
+    variables.update(IN_PATH + name for name in programs)
+    if _UNSIZED.search("\n".join([" ".join(argv), *texts[len(argv) :]]).replace("\\\n", " ")):
         variables.add(JOB_SIZE)
-    searched = _library_directories(about[-1] if isinstance(about[-1], Mapping) else os.environ, texts, places)
-    tested = []
+
+    search_path = _library_directories(
+        event_args[-1] if isinstance(event_args[-1], Mapping) else os.environ, texts, directories
+    )
+    tested_paths = []
     for name in names:  # The list grows again, since libraries need further libraries.
-        libraries, own, strings = _named_in_program(name)
-        named = [*filter(os.path.isfile, _paths_among(strings, places))]
+        libraries, embedded_path, strings = _named_in_program(name)
+        referenced = [*filter(os.path.isfile, _paths_among(strings, directories))]
         for library in libraries:
-            copies = (library_file(library, each) for each in [*searched, *own])
-            if of_user := [it for it in copies if it and is_data(it, os.getcwd())]:
+            copies = (library_file(library, library_dir) for library_dir in [*search_path, *embedded_path])
+            if user_copies := [copy for copy in copies if copy and is_data(copy, os.getcwd())]:
                 variables.add(IN_LIBRARY_PATH + library)
-                tested += [os.path.join(each, library) for each in own]
-                named += of_user
-        names += {*named} - seen
-        seen.update(named)
-    return [*names, *filter(None, [directory])], tested, sorted(variables)
+                tested_paths += [os.path.join(library_dir, library) for library_dir in embedded_path]
+                referenced += user_copies
+        names += {*referenced} - seen
+        seen.update(referenced)
+
+    return [*names, *filter(None, [directory])], tested_paths, sorted(variables)
 
 
-def _library_directories(environment: Mapping[Any, Any], texts: Sequence[str], places: Sequence[str]) -> list[str]:
+def _library_directories(environment: Mapping[Any, Any], texts: Sequence[str], directories: Sequence[str]) -> list[str]:
     """Return the directories that a command or its scripts may have in LD_LIBRARY_PATH.
 
-    An unknown start of a path, as in `$HERE/lib`, may stand for any of the directories in `places`.
+    An unknown start of a path, as in `$HERE/lib`, may stand for any of the directories in `directories`.
     """
-    inherited = next((environment[it] for it in environment if os.fsdecode(it) == "LD_LIBRARY_PATH"), "")
+    inherited = next((environment[key] for key in environment if os.fsdecode(key) == "LD_LIBRARY_PATH"), "")
     entries = [*filter(None, os.fsdecode(inherited).split(":"))]
     for value in re.findall(r"\bLD_LIBRARY_PATH=(.*)", "\n".join(texts)):
-        unknown = re.sub(r"\$\w+", " ", value)
-        for word in [".", *re.findall(r"[\w.~/+-]+", f"{os.path.expandvars(value)} {unknown}")]:
+        without_variables = re.sub(r"\$\w+", " ", value)
+        for word in [".", *re.findall(r"[\w.~/+-]+", f"{os.path.expandvars(value)} {without_variables}")]:
             entries += os.path.expanduser(word), f"./{word}"
-    return [*filter(os.path.isdir, dict.fromkeys(os.path.join(place, it) for it in entries for place in places))]
+    return [
+        *filter(
+            os.path.isdir,
+            dict.fromkeys(os.path.join(directory, entry) for entry in entries for directory in directories),
+        )
+    ]
 
 
 def _named_in_program(name: str) -> _Named:
-    """Return what one of the user's ELF files names, or nothing for any other path."""
+    """Return the libraries, directories and strings in one of the user's ELF files, or nothing for any other path."""
     if not os.path.isfile(name) or not is_data(path := os.path.realpath(name), os.getcwd()):
         return [], [], {}
     return _named_in_elf(path, stamp_in(os.stat(path)))
@@ -114,11 +128,13 @@ def _named_in_elf(path: str, stamp: Stamp) -> _Named:
     text = ""
     with suppress(OSError), open(path, "rb") as file:
         text = file.read(ELF_BYTES).decode("latin-1") if file.read(4) == b"\x7fELF" else ""
+
     entries = ":".join(re.findall(r"\0((?:[/.]|\$\{?ORIGIN)[ -~]*)(?=\0)", text)).split(":")
     directories = [
-        _ORIGIN.sub(lambda _: os.path.dirname(path), it) for it in dict.fromkeys(entries)
-        if _ORIGIN.match(it) or os.path.isdir(it)
+        _ORIGIN.sub(lambda _: os.path.dirname(path), entry) for entry in dict.fromkeys(entries)
+        if _ORIGIN.match(entry) or os.path.isdir(entry)
     ]  # fmt: skip
+
     strings: dict[str, list[str]] = {}
     for string in {*re.findall(r"\0(?:\./)?([A-Za-z0-9./][\w./+-]{3,200})(?=\0)", text, re.ASCII)}:
         if not _NOT_READ.search(string):
@@ -126,19 +142,19 @@ def _named_in_elf(path: str, stamp: Stamp) -> _Named:
     return re.findall(r"\0(lib[\w.+-]+\.so[.\d]*)(?=\0)", text), directories, strings
 
 
-def _paths_among(strings: Mapping[str, list[str]], places: Sequence[str]) -> Iterator[str]:
+def _paths_among(strings: Mapping[str, list[str]], directories: Sequence[str]) -> Iterator[str]:
     """Yield the strings that may be paths. A program has too many strings to ask the file system about each."""
     if strings:
-        for place in {*places}:
+        for directory in {*directories}:
             with suppress(OSError):
-                for start in ["", "..", *os.listdir(place or ".")]:
-                    yield from (os.path.join(place, it) for it in strings.get(start, ()))
+                for start in ["", "..", *os.listdir(directory or ".")]:
+                    yield from (os.path.join(directory, string) for string in strings.get(start, ()))
 
 
 def _programs_in(text: str) -> dict[str, str]:
     """Return the programs that some shell commands find through PATH, with their paths."""
     commands = filter(None, map(str.split, re.split(r"[;&|()`\n]", text[:SCRIPT_BYTES])))
-    names = {name for words in commands for name in words[: 20 if _LAUNCHERS.fullmatch(words[0]) else 1]}
+    names = {name for argv in commands for name in argv[: 20 if _LAUNCHERS.fullmatch(argv[0]) else 1]}
     return {name: path for name in sorted(names) if re.fullmatch(r"\w[\w.+-]*", name) and (path := shutil.which(name))}
 
 
@@ -156,6 +172,6 @@ def _script(name: str) -> str:
 def _files_in(text: str, directories: Sequence[str]) -> list[str]:
     """Return the existing files that a script names or imports."""
     modules = (name.replace(".", "/") + ending for name in _IMPORT.findall(text) for ending in (".py", "/__init__.py"))
-    words = dict.fromkeys([*re.findall(r"[\w./-]*[./][A-Za-z][\w./-]*", text), *modules])
-    paths = dict.fromkeys(os.path.join(directory, word) for word in words for directory in directories)
+    candidates = dict.fromkeys([*re.findall(r"[\w./-]*[./][A-Za-z][\w./-]*", text), *modules])
+    paths = dict.fromkeys(os.path.join(directory, candidate) for candidate in candidates for directory in directories)
     return [*filter(os.path.isfile, paths)]

@@ -31,7 +31,7 @@ class FileDigests:
     def parts(self, paths: Sequence[str], directory: str) -> dict[str, bytes]:
         """Return the part of a fingerprint for each file. Raises Doubt."""
         parts = {}
-        new = dict[str, list[Any]]()
+        new_entries = dict[str, list[Any]]()
         for path in paths:
             with doubting(label := f"the file {os.path.relpath(path, directory)}"):
                 system.refresh_status(path)
@@ -40,10 +40,11 @@ class FileDigests:
                 if stamp != [*stamp_in(status)]:
                     is_settled = not unsettled_s(status)
                     digest = digest_of_file(path).hex()
-                    new |= {path: [digest, *stamp_in(status)]} if is_settled else {}
+                    new_entries |= {path: [digest, *stamp_in(status)]} if is_settled else {}
                 parts[label] = bytes.fromhex(digest)
+
         with self._lock:
-            self._known |= new
-            if new and self._path is not None:
+            self._known |= new_entries
+            if new_entries and self._path is not None:
                 self._path.write_text(json.dumps(self._known))
         return parts

@@ -10,9 +10,9 @@ from typing import Any, Self
 
 
 class _StandIn:
-    def __init__(self, real: Any, note: Callable[[FrameType, Any], None]) -> None:
-        self._real = real
-        self._note = note
+    def __init__(self, wrapped: Any, on_stat: Callable[[FrameType, Any], None]) -> None:
+        self._real = wrapped
+        self._note = on_stat
 
     def __getattr__(self, name: str) -> Any:
         return getattr(object.__getattribute__(self, "_real"), name)
@@ -33,7 +33,7 @@ class _Entry(_StandIn):
 
 
 class Entries(_StandIn):
-    """Wraps the iterator `real`. `note` gets the calling frame and the path for each call of `stat`."""
+    """Wraps the iterator of `os.scandir`. `on_stat` gets the calling frame and the path for each call of `stat`."""
 
     def __iter__(self) -> Self:
         return self

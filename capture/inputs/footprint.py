@@ -57,24 +57,26 @@ class Footprint:
         self.on_creation: Callable[[], object] = object  # is called before the call creates a path that it has missed
         self.user_state: int | None = None  # a hash of the user's objects from before the first input
 
-    def add(self, kind: int, path: str, is_kept: bool = False) -> None:
-        """Note that the call is about to read, test or list a path."""
+    def add(self, kind: int, path: str, is_inheritable: bool = False) -> None:
+        """Record that the call is about to read, test or list a path."""
         if self.links:
             for link in self.links.keys() & {*_with_parents(path)}:  # The link may be temporary.
                 path = self.links[link] + path.removeprefix(link)
                 self.absolute.update([path.partition("\0")[0]] if self.links[link] in self.absolute else [])
                 break
+
         if path in self.written or not is_data(path, self.directory):
             return
+
         if (kind, path) not in self.inputs:
             self.inputs[kind, path] = state_of(kind, path, self._hashes)
-        if is_kept:
+        if is_inheritable:
             self.kept.add((kind, path))
 
-    def name(self, path: str, is_kept: bool = False) -> None:
-        """Note a path that code outside Python may use in any way."""
+    def name(self, path: str, is_inheritable: bool = False) -> None:
+        """Record a path that code outside Python may use in any way."""
         self.named.add(path)
-        self.add(READ, path, is_kept)
+        self.add(READ, path, is_inheritable)
 
     def write(self, path: str) -> None:
         if is_data(path, self.directory):
@@ -86,7 +88,7 @@ class Footprint:
                 self.on_creation()
 
     def append(self, path: str) -> None:
-        """Note a file that calls share, and that therefore does not decide about reuse."""
+        """Record a file that calls share, and that therefore does not decide about reuse."""
         if is_data(path, self.directory) and not path.endswith(".log"):
             self.appended.update(self._not_ignored([path]))
         is_new = path not in self.ignored
@@ -100,26 +102,33 @@ class Footprint:
         self.ignored.add(source)
 
     def add_directories(self, only_unused: bool = False) -> bool:
-        """Note the files in the named directories as inputs, and return whether all of them could be noted.
+        """Record the files in the named directories as inputs, and return whether all of them could be recorded.
 
         With `only_unused`, skip a directory if the call is known to use a certain file in it.
         """
         for directory in [path for path in self.named if self.inputs.get((READ, path)) == (None, DIRECTORY)]:
             if f"{self.directory}/".startswith(os.path.realpath(directory).rstrip("/") + "/"):
                 continue  # A string such as "." or "/" does not mean that the call reads the whole project.
-            if only_unused and any(it.startswith(directory + os.sep) for it in self.opened | self.written | self.named):
+            if only_unused and any(
+                used_path.startswith(directory + os.sep) for used_path in self.opened | self.written | self.named
+            ):
                 continue
-            walked = (each for each in os.walk(directory) if not is_of_study(each[0]))
-            found = (os.path.join(parent, name) for parent, _, names in walked for name in names)
-            if len(paths := [*islice(found, TREE_MAX + 1)]) > TREE_MAX:
+
+            levels = (level for level in os.walk(directory) if not is_of_study(level[0]))
+            all_paths = (os.path.join(parent, name) for parent, _, names in levels for name in names)
+            if len(paths := [*islice(all_paths, TREE_MAX + 1)]) > TREE_MAX:
                 return False
+
             # If files have appeared during the call, the directory is for outputs, and other calls write there too.
-            new = {path for path in paths if (it := status_of(path)) and it.st_mtime_ns > self.began_ns - 10**7}
-            for path in new:
+            new_paths = {
+                path for path in paths if (status := status_of(path)) and status.st_mtime_ns > self.began_ns - 10**7
+            }
+            for path in new_paths:
                 self.write(path)
+
             if directory in self.absolute:
                 self.absolute.update(paths)
-            if not new:
+            if not new_paths:
                 self.add(LISTED, f"{directory}\0**")
                 for path in paths:
                     self.name(path)
@@ -127,27 +136,29 @@ class Footprint:
 
     def settle(self, may_have_written: bool, is_final: bool = True) -> Inputs:
         """Return the inputs and outputs. `may_have_written` says whether C code or a command may have written files."""
-        found: Inputs = {}
+        inputs: Inputs = {}
         for (kind, path), state in [*self.inputs.items()]:
             if kind in (VARIABLE, LISTED, LINK):
-                found[kind, path] = state
+                inputs[kind, path] = state
             elif path in self.written or (kind in (TESTED, MEASURED) and (READ, path) in self.inputs):
                 continue
             elif kind != READ or is_unchanged(kind, path, state):
                 is_guess = path in self.guessed and path not in self.opened and (TESTED, path) not in self.inputs
                 if not is_guess or state[1] not in (MISSING, DIRECTORY):
-                    found[kind, path] = state
+                    inputs[kind, path] = state
             elif path in self.updated | self.commanded or (
                 path in self.named and (state[1] == MISSING or (may_have_written and path not in self.opened))
             ):
                 self.written.add(path)
             else:  # The file has changed during the call, so nobody knows which version the call has seen.
-                found[kind, path] = UNKNOWN
+                inputs[kind, path] = UNKNOWN
+
         for path in self._not_ignored([*self.written]):
             if os.path.exists(path):
-                found[WRITTEN, path] = state_of(WRITTEN, path) if is_final else UNKNOWN
-        counted = {*self._not_ignored(path for _, path in found)}
-        return {key: state for key, state in found.items() if key[1] in counted}
+                inputs[WRITTEN, path] = state_of(WRITTEN, path) if is_final else UNKNOWN
+
+        relevant_paths = {*self._not_ignored(path for _, path in inputs)}
+        return {key: state for key, state in inputs.items() if key[1] in relevant_paths}
 
     def _not_ignored(self, paths: Iterable[str]) -> list[str]:
         return [path for path in paths if not self.ignored or self.ignored.isdisjoint(_with_parents(path))]
@@ -155,4 +166,4 @@ class Footprint:
 
 def _with_parents(name: str) -> Iterable[str]:
     path = name.partition("\0")[0]
-    return chain([path], (path[:at] for at, character in enumerate(path) if character == os.sep))
+    return chain([path], (path[:index] for index, character in enumerate(path) if character == os.sep))

@@ -42,56 +42,63 @@ _REQUIREMENT: Final = re.compile(r"^Requires-Dist: *([\w.-]+)(.*)", re.MULTILINE
 
 
 @lru_cache(maxsize=1_000)
-def libraries_of(names: frozenset[str], loaded: int) -> Inputs:
-    """Return the distributions that these modules import, directly or indirectly. `loaded` is `len(sys.modules)`."""
-    tops = _foreign(_imported_through(names))
-    waiting = [name for top in tops for name in _providers(top)]
-    found = _unversioned(tops)
-    while waiting:
-        if (LIBRARY, name := waiting.pop()) not in found and not name.startswith(_PACKAGE):
+def libraries_of(names: frozenset[str], module_count: int) -> Inputs:
+    """Return the distributions that these modules import, even indirectly. `module_count` is `len(sys.modules)`."""
+    packages = _foreign(_imported_through(names))
+    pending = [name for package in packages for name in _providers(package)]
+    inputs = _unversioned(packages)
+    while pending:
+        if (LIBRARY, name := pending.pop()) not in inputs and not name.startswith(_PACKAGE):
             metadata = _installed()[name]
-            found[LIBRARY, name] = (None, version_in(metadata)) if _is_older(metadata) else UNKNOWN
-            waiting += _imported_by(name, loaded)
+            inputs[LIBRARY, name] = (None, version_in(metadata)) if _is_older(metadata) else UNKNOWN
+            pending += _imported_by(name, module_count)
+
     # The program does not see the libraries that the `setup` of a cluster adds, but it can check their files.
-    if of_setup := os.environ.get(SETUP_PATH):
-        found[VARIABLE, SETUP] = None, digest_of_variable(SETUP, os.environ.get(SETUP))
+    if setup_path := os.environ.get(SETUP_PATH):
+        inputs[VARIABLE, SETUP] = None, digest_of_variable(SETUP, os.environ.get(SETUP))
         for name, metadata in _installed().items():
-            if os.path.dirname(metadata) in of_setup.split(os.pathsep) and (LIBRARY, name) in found:
-                del found[LIBRARY, name]
-                found[TESTED, metadata] = state_of(TESTED, metadata)  # Its name includes the version.
-    return found
+            if os.path.dirname(metadata) in setup_path.split(os.pathsep) and (LIBRARY, name) in inputs:
+                del inputs[LIBRARY, name]
+                inputs[TESTED, metadata] = state_of(TESTED, metadata)  # Its name includes the version.
+    return inputs
 
 
 @lru_cache(maxsize=1_000)
-def unwatched_in(names: frozenset[str], loaded: int) -> tuple[str, ...]:
+def unwatched_in(names: frozenset[str], module_count: int) -> tuple[str, ...]:
     """Return the libraries behind these modules that can read files without Python's help."""
-    tops = _imported_through(names)
-    found = {top.lstrip("_") for top in tops} & {"sqlite3", "dbm", "shelve", "ctypes"}
+    packages = _imported_through(names)
+    unwatched = {package.lstrip("_") for package in packages} & {"sqlite3", "dbm", "shelve", "ctypes"}
+
     seen = {*_WATCHED}
-    waiting = [name for top in _foreign(tops) for name in _providers(top)]
-    while waiting:
-        if (name := waiting.pop()) not in seen and not name.startswith(_PACKAGE):
+    pending = [name for package in _foreign(packages) for name in _providers(package)]
+    while pending:
+        if (name := pending.pop()) not in seen and not name.startswith(_PACKAGE):
             seen.add(name)
-            found.add(name) if _is_compiled(name) else waiting.extend(_imported_by(name, loaded))
-    return (*sorted(found), *["scipy.io"] * ("scipy" in tops and "scipy.io" in sys.modules))
+            unwatched.add(name) if _is_compiled(name) else pending.extend(_imported_by(name, module_count))
+
+    return (*sorted(unwatched), *["scipy.io"] * ("scipy" in packages and "scipy.io" in sys.modules))
 
 
 @cache
 def _is_compiled(name: str) -> bool:
-    listed = text_in(_installed()[name], "RECORD")
+    record_text = text_in(_installed()[name], "RECORD")
     # The packages of a Linux distribution have no such list.
-    folders = [] if listed else [Path(_installed()[name]).parent / top for top in _tops_of(name)]
-    return bool(re.search(r"\.(so[.\d]*|dylib),", listed)) or any(any(it.rglob("*.so")) for it in folders)
+    directories = [] if record_text else [Path(_installed()[name]).parent / package for package in _tops_of(name)]
+    return bool(re.search(r"\.(so[.\d]*|dylib),", record_text)) or any(
+        any(directory.rglob("*.so")) for directory in directories
+    )
 
 
 def _imported_through(names: Iterable[str]) -> set[str]:
     """Return the packages of these modules, with the user's own packages replaced by what they import."""
-    tops = {name.partition(".")[0] for name in names}
-    for also in ["", *task_packages.intersection(_foreign(tops))]:
-        own = modules.reachable({}, _foreign(tops), also=also)
-        tops |= {name.partition(".")[0] for source in own.values() for name in modules.imports_in(source.text)}
-        tops -= {name.partition(".")[0] for name in own} - {also}
-    return tops
+    packages = {name.partition(".")[0] for name in names}
+    for task_package in ["", *task_packages.intersection(_foreign(packages))]:
+        user_sources = modules.reachable({}, _foreign(packages), also=task_package)
+        packages |= {
+            name.partition(".")[0] for source in user_sources.values() for name in modules.imports_in(source.text)
+        }
+        packages -= {name.partition(".")[0] for name in user_sources} - {task_package}
+    return packages
 
 
 def compiled_files(directories: Collection[str], has_sources: bool) -> dict[str, bool]:
@@ -102,30 +109,31 @@ def compiled_files(directories: Collection[str], has_sources: bool) -> dict[str,
     the program has sent its modules.
     """
     paths = ((name, attributes_of(module).get("__file__")) for name, module in sys.modules.copy().items())
-    found = {
+    is_replaced_by_path = {
         path: False
         for name, path in paths
         if isinstance(path, str) and name not in modules.frozen
         if modules.is_own_extension(name, path) or (has_sources and modules.is_own(name, path, ""))
     }
-    inside = tuple(os.path.join(each, "") for each in directories if each != "/")
-    for mapped in system.open_paths(os.getpid()):
-        path = mapped.removesuffix(" (deleted)")
-        if path.startswith(inside) and re.search(r"\.(so(\.\d+)*|dylib)$", path):
-            found[path] = found.get(path, False) or path != mapped
-    return found
+
+    prefixes = tuple(os.path.join(directory, "") for directory in directories if directory != "/")
+    for open_path in system.open_paths(os.getpid()):
+        path = open_path.removesuffix(" (deleted)")
+        if path.startswith(prefixes) and re.search(r"\.(so(\.\d+)*|dylib)$", path):
+            is_replaced_by_path[path] = is_replaced_by_path.get(path, False) or path != open_path
+    return is_replaced_by_path
 
 
-def _unversioned(tops: set[str]) -> Inputs:
+def _unversioned(packages: set[str]) -> Inputs:
     """Return the loaded files of those libraries that have no metadata, and therefore no version."""
-    tops = {top for top in tops if not _providers(top)}
-    found = Inputs()
-    if tops:
+    packages = {package for package in packages if not _providers(package)}
+    inputs = Inputs()
+    if packages:
         for name, module in sys.modules.copy().items():
-            path = attributes_of(module).get("__file__") if name.partition(".")[0] in tops else None
+            path = attributes_of(module).get("__file__") if name.partition(".")[0] in packages else None
             if isinstance(path, str) and "-packages/" in path and os.path.isfile(path):
-                found[READ, path] = state_of(READ, path) if _is_older(path) else UNKNOWN
-    return found
+                inputs[READ, path] = state_of(READ, path) if _is_older(path) else UNKNOWN
+    return inputs
 
 
 def _is_older(path: str) -> bool:
@@ -144,30 +152,46 @@ def _installed() -> dict[str, str]:
 
 
 @cache
-def _providers(top: str) -> list[str]:
+def _providers(package: str) -> list[str]:
     """Return the distributions that contain a top-level module."""
-    if canonical(top) in _installed() and top in _tops_of(canonical(top)):
-        return [canonical(top)]
-    return [name for name in _installed() if top in _tops_of(name)]
+    if canonical(package) in _installed() and package in _tops_of(canonical(package)):
+        return [canonical(package)]
+    return [name for name in _installed() if package in _tops_of(name)]
 
 
 @cache
 def _tops_of(name: str) -> frozenset[str]:
     metadata = _installed()[name]
-    listed = text_in(metadata, "top_level.txt").split()
-    found = listed or re.findall(r"^(\w+)(?:/|(?:\.[\w-]+)?\.(?:py|so),)", text_in(metadata, "RECORD"), re.MULTILINE)
-    return frozenset(found or [name]) - {"__pycache__"}
+    declared = text_in(metadata, "top_level.txt").split()
+    packages = declared or re.findall(
+        r"^(\w+)(?:/|(?:\.[\w-]+)?\.(?:py|so),)", text_in(metadata, "RECORD"), re.MULTILINE
+    )
+    return frozenset(packages or [name]) - {"__pycache__"}
 
 
 @lru_cache(maxsize=1_000)
-def _imported_by(name: str, loaded: int) -> list[str]:
-    """Return the distributions that a distribution requires, its loaded extras, and those that its modules hold."""
-    found = []
-    tops = _tops_of(name)
+def _imported_by(name: str, module_count: int) -> list[str]:
+    """Return the distributions that a distribution requires, its loaded extras, and those that its modules import."""
+    dependencies = []
+    packages = _tops_of(name)
     for required, condition in _REQUIREMENT.findall(text_in(_installed()[name], "METADATA")):
-        other = canonical(required)
-        if other in _installed() and ("extra" not in condition or any(map(sys.modules.get, _tops_of(other)))):
-            found.append(other)
-    own = [attributes_of(module) for each, module in sys.modules.copy().items() if each.partition(".")[0] in tops]
-    held = {value for namespace in own for value in [*namespace.values()] if type(value) is ModuleType}
-    return [*found, *(other for top in _foreign(it.__name__ for it in held) - tops for other in _providers(top))]
+        dependency = canonical(required)
+        if dependency in _installed() and ("extra" not in condition or any(map(sys.modules.get, _tops_of(dependency)))):
+            dependencies.append(dependency)
+
+    namespaces = [
+        attributes_of(module)
+        for module_name, module in sys.modules.copy().items()
+        if module_name.partition(".")[0] in packages
+    ]
+    imported_modules = {
+        value for namespace in namespaces for value in [*namespace.values()] if type(value) is ModuleType
+    }
+    return [
+        *dependencies,
+        *(
+            dependency
+            for package in _foreign(module.__name__ for module in imported_modules) - packages
+            for dependency in _providers(package)
+        ),
+    ]

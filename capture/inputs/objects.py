@@ -34,15 +34,16 @@ class Findings:
         self.modules: set[str] = set()
         self.mapped: set[str] = set()  # the files that arrays can write to
         self.code: list[Any] = []  # the user's functions and classes that were not followed
-        waiting = deque(values)
+
+        pending = deque(values)
         seen = dict[int, object]()
-        while waiting and len(seen) < OBJECTS_MAX:
-            value = waiting.popleft()
+        while pending and len(seen) < OBJECTS_MAX:
+            value = pending.popleft()
             if issubclass(cls := type(value), str):
                 self.strings.add(str.__str__(value))
             elif cls not in NUMBERS and id(value) not in seen:
                 seen[id(value)] = value
-                waiting += [each for each in self._inside(value, follows_code) if type(each) not in NUMBERS]
+                pending += [child for child in self._inside(value, follows_code) if type(child) not in NUMBERS]
 
     def _inside(self, value: Any, follows_code: bool) -> Iterable[Any]:
         cls = type(value)
@@ -50,9 +51,11 @@ class Findings:
             return [*value, *value.values()]
         if cls in _CONTAINERS:
             return [*value]
+
         if issubclass(cls, ModuleType):
             self.modules.add(str(attributes_of(value).get("__name__")))
             return ()
+
         if cls is FunctionType or cls is BuiltinFunctionType or issubclass(cls, type):
             self.modules.add(str(value.__module__))
             if not _is_users_code(value):
@@ -61,18 +64,21 @@ class Findings:
                 self.code.append(value)
                 return _attached(value) if cls is FunctionType else ()
             return self._used_by(value) if cls is FunctionType else [*value.__bases__, *vars(value).values()]
+
         if _is_opaque(cls):
             return [value.function] if cls.__name__ == "Task" else ()
         if cls.__module__.startswith("pathlib"):
             return [os.fspath(value)] if issubclass(cls, os.PathLike) else ()
+
         if cls.__module__ == "numpy" and cls.__name__ in ("ndarray", "memmap"):
-            whole = value
-            while value.flags.writeable and type(whole).__module__ == "numpy":
-                if getattr(whole, "mode", "") in ("r+", "w+") and whole.filename:
-                    self.mapped.add(os.fspath(whole.filename))
-                whole = whole.base
+            array = value
+            while value.flags.writeable and type(array).__module__ == "numpy":
+                if getattr(array, "mode", "") in ("r+", "w+") and array.filename:
+                    self.mapped.add(os.fspath(array.filename))
+                array = array.base
             has_strings = value.dtype.kind in "OU" and value.size <= OBJECTS_MAX
             return [cls, getattr(value, "filename", None), value.tolist() if has_strings else None]
+
         return [cls, *_referents(value)]
 
     def _used_by(self, function: FunctionType) -> Iterator[Any]:
@@ -80,52 +86,60 @@ class Findings:
         imported = imports_of(function.__code__)
         names = {name for code in codes for name in code.co_names if not name.startswith("__")}
         self.modules |= imported
+
         yield from _attached(function)
-        yield from (each for code in codes for each in code.co_consts if type(each) is not CodeType)
+        yield from (constant for code in codes for constant in code.co_consts if type(constant) is not CodeType)
+
         namespaces = [function.__globals__, *filter(is_users, map(attributes_of, map(sys.modules.get, imported)))]
         for namespace in namespaces:  # The loop appends the user's modules whose attributes the code may read.
             for value in [resolved(namespace, name) for name in names if name in namespace]:
                 yield value
-                if is_users(inner := attributes_of(value)) and all(inner is not each for each in namespaces):
-                    namespaces.append(inner)
+                if is_users(attributes := attributes_of(value)) and all(
+                    attributes is not listed for listed in namespaces
+                ):
+                    namespaces.append(attributes)
 
 
 def user_state() -> int:
     """Return a hash that changes when an object is stored anywhere in the globals of the user's modules."""
     namespaces = [*_user_namespaces(len(sys.modules)), attributes_of(sys.modules.get("__main__"))]
-    waiting = deque(each for namespace in namespaces if is_users(namespace) for each in _values_in(namespace))
-    parts = [hash((*map(id, waiting),))]
+    pending = deque(value for namespace in namespaces if is_users(namespace) for value in _values_in(namespace))
+    parts = [hash((*map(id, pending),))]
     seen = {*map(id, namespaces)}
-    while waiting and len(seen) < OBJECTS_MAX:
-        value = waiting.popleft()
+
+    while pending and len(seen) < OBJECTS_MAX:
+        value = pending.popleft()
         if (cls := type(value)) in _LEAVES or id(value) in seen or issubclass(cls, ModuleType) or _is_opaque(cls):
             continue
         seen.add(id(value))
+
         if cls in _CONTAINERS and len(value) > OBJECTS_MAX:
             parts.append(len(value))
         elif not issubclass(cls, type) or _is_users_code(value):
-            look: Callable[[Any], list[Any]]
+            get_children: Callable[[Any], list[Any]]
             if cls is FunctionType:
-                look = _attached
+                get_children = _attached
             elif cls in _CONTAINERS:
-                look = gc.get_referents
+                get_children = gc.get_referents
             else:
-                look = _referents
-            inside = _in_class(value) if issubclass(cls, type) else look(value)
-            parts.append(hash((*map(id, inside),)))
-            waiting += () if _LEAVES.issuperset(map(type, inside)) else inside
+                get_children = _referents
+            children = _in_class(value) if issubclass(cls, type) else get_children(value)
+            parts.append(hash((*map(id, children),)))
+            pending += () if _LEAVES.issuperset(map(type, children)) else children
     return hash((*parts,))
 
 
 @lru_cache(maxsize=1)
-def _user_namespaces(count: int) -> list[dict[str, Any]]:
-    return [each for each in map(attributes_of, sys.modules.copy().values()) if is_users(each)]
+def _user_namespaces(module_count: int) -> list[dict[str, Any]]:
+    return [namespace for namespace in map(attributes_of, sys.modules.copy().values()) if is_users(namespace)]
 
 
 def _in_class(cls: type) -> list[Any]:
     """Return the bases and attributes of a class, without those that Python adds on first use."""
-    own = (it for name, it in vars(cls).copy().items() if not name.startswith(("__slotnames__", "__annotations")))
-    return [type(cls), *cls.__bases__, *own]
+    attributes = (
+        value for name, value in vars(cls).copy().items() if not name.startswith(("__slotnames__", "__annotations"))
+    )
+    return [type(cls), *cls.__bases__, *attributes]
 
 
 def _values_in(namespace: dict[str, Any]) -> list[Any]:
@@ -134,7 +148,9 @@ def _values_in(namespace: dict[str, Any]) -> list[Any]:
 
 def _referents(value: Any) -> list[Any]:
     """Return the objects that a value refers to, except the globals of modules, to which compiled functions refer."""
-    return [each for each in gc.get_referents(value) if type(each) is not dict or "__spec__" not in each]
+    return [
+        referent for referent in gc.get_referents(value) if type(referent) is not dict or "__spec__" not in referent
+    ]
 
 
 def _attached(function: FunctionType) -> list[Any]:

@@ -1,4 +1,4 @@
-"""Turns audit events, calls of `os.stat` and reads of `os.environ` into notes in the footprints of running calls."""
+"""Records audit events, calls of `os.stat` and reads of `os.environ` in the footprints of running calls."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ _MAPPING_LIBRARIES: Final = ("polars", "pyarrow")  # They map files into memory,
 
 HDF5_BYTES: Final = 128 << 10
 _OURS: Final = __name__.partition(".")[0] + "."
-_busy: Final[set[int]] = set()  # the threads that are taking a note
+_busy: Final[set[int]] = set()  # the threads that are recording an event
 
 
 class Observer:
@@ -81,18 +81,20 @@ class Observer:
         self._set: dict[str, tuple[str | None, str | None]] = {}  # what calls have set variables to, and from
         self._copying: tuple[int, int] | None = None  # the frame and instruction that copy the whole environment
         self._variable = functools.partial(type(os.environ).__getitem__, os.environ)
-        listen(_EVENTS, lambda event, about: _noting(self._audited, sys._getframe(1).f_back, event, about))
+
+        listen(_EVENTS, lambda event, event_args: _noting(self._audited, sys._getframe(1).f_back, event, event_args))
         self._watch_variables()
+
         # Libraries that open files in C, such as h5py, pyarrow and polars, prepare the name with one of the last two.
         watchers = {os.stat: self._tested, os.lstat: self._tested, os.readlink: self._followed}
-        more: Any = {os.access: functools.partial(self._tested, kind=ALLOWED), os.scandir: self._tested}
-        _wrap({**watchers, **more, os.fsencode: self._prepared, os.path.expanduser: self._prepared})
+        more_watchers: Any = {os.access: functools.partial(self._tested, kind=ALLOWED), os.scandir: self._tested}
+        _wrap({**watchers, **more_watchers, os.fsencode: self._prepared, os.path.expanduser: self._prepared})
         if (mpi := sys.modules.get("mpi4py.MPI")) is not None:
             self._watch_mpi_files(mpi)
 
     def _watch_mpi_files(self, mpi: Any) -> None:
         """Replace `MPI.File` with a subclass, because MPI opens files in C and the class itself cannot be changed."""
-        plain = mpi.File
+        original_class = mpi.File
 
         def Open(cls: Any, comm: Any, filename: Any, amode: int = mpi.MODE_RDONLY, info: Any = mpi.INFO_NULL) -> Any:
             if amode & mpi.MODE_WRONLY:
@@ -101,14 +103,15 @@ class Observer:
                 flags = os.O_RDWR
             else:
                 flags = os.O_RDONLY
+
             name = _FILE_SYSTEM.sub("", os.fsdecode(filename))
             if not (amode & mpi.MODE_DELETE_ON_CLOSE and amode & mpi.MODE_CREATE):
                 _noting(self._opened, sys._getframe(1), name, flags)
-            return vars(plain)["Open"].__get__(None, cls)(comm, filename, amode, info)
+            return vars(original_class)["Open"].__get__(None, cls)(comm, filename, amode, info)
 
-        checks = {"__instancecheck__": lambda _, value: isinstance(value, plain)}
-        methods = {"Open": classmethod(Open), "__module__": plain.__module__, "__slots__": ()}
-        mpi.File = type("type", (type,), checks)(plain.__name__, (plain,), methods)
+        checks = {"__instancecheck__": lambda _, value: isinstance(value, original_class)}
+        methods = {"Open": classmethod(Open), "__module__": original_class.__module__, "__slots__": ()}
+        mpi.File = type("type", (type,), checks)(original_class.__name__, (original_class,), methods)
 
     def _each(self, frame: FrameType, is_input: bool = True) -> Iterator[tuple[Footprint, bool]]:
         """Yield the footprints for an action of the code in `frame`, and whether later calls inherit the input."""
@@ -116,35 +119,36 @@ class Observer:
             for footprint in self._footprints(is_input):
                 yield footprint, origin is not Origin.CALL
 
-    def _audited(self, frame: FrameType, event: str, about: tuple[Any, ...]) -> None:
-        if about and isinstance(about[0], int):
+    def _audited(self, frame: FrameType, event: str, event_args: tuple[Any, ...]) -> None:
+        if event_args and isinstance(event_args[0], int):
             return
+
         if event == "open":
-            self._opened(frame, about[0], about[2])
+            self._opened(frame, event_args[0], event_args[2])
         elif event == "os.fork":
             self._note_variables(frame, [IN_SUBPROCESS])
         elif event == "ctypes.dlopen":
-            if about[0] is not None and origin_of(frame) is not Origin.NOBODY:
-                self.compiled.add(os.path.abspath(library := os.fsdecode(about[0])))
+            if event_args[0] is not None and origin_of(frame) is not Origin.NOBODY:
+                self.compiled.add(os.path.abspath(library := os.fsdecode(event_args[0])))
                 self.searched.update([library] if "/" not in library else [])
         elif event in ("os.putenv", "os.unsetenv"):
             if origin_of(frame) is not Origin.NOBODY:
-                name, value = [*map(os.fsdecode, about), None][:2]
+                name, value = [*map(os.fsdecode, event_args), None][:2]
                 self._set[str(name)] = value, self._original(str(name))
         elif event.startswith("tempfile.") or event in ("os.remove", "os.rmdir", "shutil.rmtree"):
-            if event.startswith("tempfile.") or event == "shutil.rmtree" or about[1] in (None, -1):
+            if event.startswith("tempfile.") or event == "shutil.rmtree" or event_args[1] in (None, -1):
                 for footprint in self._footprints(False):
-                    footprint.ignored.add(path_in(footprint, about[0]))
+                    footprint.ignored.add(path_in(footprint, event_args[0]))
         elif "glob" in event or event in ("os.listdir", "os.scandir"):
             # The wrapper of `os.scandir` acts for its caller.
-            self._listed((frame.f_globals is globals() and frame.f_back) or frame, event, about)
+            self._listed((frame.f_globals is globals() and frame.f_back) or frame, event, event_args)
         else:
-            self._acted(frame, event, about)
+            self._acted(frame, event, event_args)
 
     def _opened(self, frame: FrameType, name: Any, flags: int) -> None:
         access = flags & os.O_ACCMODE
         is_input = access != os.O_WRONLY and not flags & (os.O_TRUNC | os.O_EXCL)
-        for footprint, is_kept in self._each(frame, is_input):
+        for footprint, is_inheritable in self._each(frame, is_input):
             path = path_in(footprint, name)
             if flags & os.O_APPEND and access == os.O_WRONLY:
                 if path not in footprint.written:
@@ -152,113 +156,117 @@ class Observer:
             elif not is_input:
                 footprint.write(path)
             else:
-                footprint.add(READ, path, is_kept)
+                footprint.add(READ, path, is_inheritable)
                 footprint.opened.add(path)
                 if access != os.O_RDONLY:
                     footprint.updated.add(path)
 
-    def _listed(self, frame: FrameType, event: str, about: tuple[Any, ...]) -> None:
+    def _listed(self, frame: FrameType, event: str, event_args: tuple[Any, ...]) -> None:
         if event == "glob.glob/2":
-            directory = about[2]
-            pattern = os.fsdecode(about[0]).rstrip("/")
-            if about[3] is not None:
-                directory = os.path.join(os.path.realpath(f"/dev/fd/{about[3]}"), os.fsdecode(directory or ""))
+            directory = event_args[2]
+            pattern = os.fsdecode(event_args[0]).rstrip("/")
+            if event_args[3] is not None:
+                directory = os.path.join(os.path.realpath(f"/dev/fd/{event_args[3]}"), os.fsdecode(directory or ""))
         elif "glob" in event:
-            directory = about[0]
-            pattern = ("**/" if event.endswith("rglob") else "") + os.fspath(about[1]).rstrip("/")
+            directory = event_args[0]
+            pattern = ("**/" if event.endswith("rglob") else "") + os.fspath(event_args[1]).rstrip("/")
             if frame.f_locals.get("case_sensitive") is False:
                 pattern = "/".join(part if part in ("**", ".", "..") else "*" for part in pattern.split("/"))
         elif _is_globbing(frame):
             return
         else:
-            directory = about[0]
+            directory = event_args[0]
             pattern = "*"
-        for footprint, is_kept in self._each(frame):
-            footprint.add(LISTED, _listing(footprint, directory or ".", pattern), is_kept)
 
-    def _acted(self, frame: FrameType, event: str, about: tuple[Any, ...]) -> None:
-        for footprint, is_kept in self._each(frame):
+        for footprint, is_inheritable in self._each(frame):
+            footprint.add(LISTED, _listing(footprint, directory or ".", pattern), is_inheritable)
+
+    def _acted(self, frame: FrameType, event: str, event_args: tuple[Any, ...]) -> None:
+        for footprint, is_inheritable in self._each(frame):
             if event == "os.rename":
-                footprint.move(path_in(footprint, about[0]), path_in(footprint, about[1]))
+                footprint.move(path_in(footprint, event_args[0]), path_in(footprint, event_args[1]))
             elif event in ("os.mkdir", "os.link", "os.symlink"):
-                footprint.write(link := path_in(footprint, about[event != "os.mkdir"]))
+                footprint.write(link := path_in(footprint, event_args[event != "os.mkdir"]))
                 if event != "os.mkdir":
                     start = os.path.dirname(link) if event == "os.symlink" else ""
-                    target = path_in(footprint, os.path.join(start, os.fsdecode(about[0])))
-                    footprint.name(target, is_kept)  # A subprocess may read it through the link.
+                    target = path_in(footprint, os.path.join(start, os.fsdecode(event_args[0])))
+                    footprint.name(target, is_inheritable)  # A subprocess may read it through the link.
                     footprint.links[link] = target
             elif event == "sqlite3.connect":
-                name = os.fsdecode(about[0])
+                name = os.fsdecode(event_args[0])
                 name = unquote(re.sub(r"^file:(//(?=/))?|\?.*", "", name)) if name.startswith("file:") else name
                 if name not in ("", ":memory:"):
-                    for each in (name, f"{name}-wal"):
-                        footprint.name(path_in(footprint, each), is_kept)
+                    for file_name in (name, f"{name}-wal"):
+                        footprint.name(path_in(footprint, file_name), is_inheritable)
                 footprint.has_database |= name not in ("", ":memory:")
             else:
                 footprint.hides_reads = footprint.may_write = True
-                names, tested, variables = used_by_command(event, about)
+                names, tested_paths, variables = used_by_command(event, event_args)
                 self._note_variables(frame, [IN_SUBPROCESS, *variables])
-                for name in tested:
-                    footprint.add(TESTED, path_in(footprint, name), is_kept)
+                for name in tested_paths:
+                    footprint.add(TESTED, path_in(footprint, name), is_inheritable)
                 for name in names:
-                    footprint.name(path := path_in(footprint, name), is_kept)
+                    footprint.name(path := path_in(footprint, name), is_inheritable)
                     footprint.guessed.add(path)
                     footprint.commanded.update({path} - footprint.opened)
 
     def _tested(self, frame: FrameType, name: Any, kind: int = MEASURED) -> None:
         if _is_globbing(frame):
             return
-        asker = frame.f_back if frame.f_code.co_name in ("stat", "lstat", "getsize", "getmtime") else frame
-        kind = kind if asker is not None and is_users(asker.f_globals) else TESTED
-        for footprint, is_kept in self._each(frame):
-            footprint.add(kind, path_in(footprint, name), is_kept)
+        caller = frame.f_back if frame.f_code.co_name in ("stat", "lstat", "getsize", "getmtime") else frame
+        kind = kind if caller is not None and is_users(caller.f_globals) else TESTED
+        for footprint, is_inheritable in self._each(frame):
+            footprint.add(kind, path_in(footprint, name), is_inheritable)
 
     def _followed(self, frame: FrameType, name: Any) -> None:
-        """Note a symbolic link that is resolved. The call then opens its target by another path."""
+        """Record a symbolic link that is resolved. The call then opens its target by another path."""
         while frame.f_back is not None and frame.f_globals.get("__name__") == "posixpath":
             frame = frame.f_back
-        for footprint, is_kept in self._each(frame):
-            footprint.add(LINK, path_in(footprint, name), is_kept)
+        for footprint, is_inheritable in self._each(frame):
+            footprint.add(LINK, path_in(footprint, name), is_inheritable)
 
     def _prepared(self, frame: FrameType, name: Any) -> None:
         library = str(frame.f_globals.get("__name__")).partition(".")[0]
         if library in sys.stdlib_module_names:
             return
-        for footprint, is_kept in self._each(frame):
+
+        for footprint, is_inheritable in self._each(frame):
             name = os.path.expanduser(os.fsdecode(name))
             is_mapping = library in _MAPPING_LIBRARIES
             footprint.hides_reads = footprint.hides_reads or is_mapping
             footprint.may_write = True
+
             if is_mapping and glob.has_magic(name):
-                footprint.add(LISTED, _listing(footprint, ".", name), is_kept)
+                footprint.add(LISTED, _listing(footprint, ".", name), is_inheritable)
+
             if is_mapping:
-                more = glob.glob(name, recursive=True)
+                related_names = glob.glob(name, recursive=True)
             elif library == "h5py":
-                more = _linked_in_hdf5(name)
+                related_names = _linked_in_hdf5(name)
             else:
-                more = []
-            for each in [name, *more]:
-                footprint.name(path_in(footprint, each), is_kept)
+                related_names = []
+            for file_name in [name, *related_names]:
+                footprint.name(path_in(footprint, file_name), is_inheritable)
 
     def _watch_variables(self) -> None:
         observer = self
-        plain = type(os.environ)
+        original_class = type(os.environ)
 
         def __getitem__(self: Any, name: Any) -> str:
             _noting(observer._looked_up, sys._getframe(1), os.fsdecode(name) if type(name) is bytes else name)
-            return plain.__getitem__(self, name)
+            return original_class.__getitem__(self, name)
 
         def __iter__(self: Any) -> Iterator[str]:
             _noting(observer._looked_up, sys._getframe(1), None)
-            return plain.__iter__(self)
+            return original_class.__iter__(self)
 
-        methods = {"__getitem__": __getitem__, "__iter__": __iter__, "__module__": plain.__module__}
-        os.environ.__class__ = os.environb.__class__ = type(plain.__name__, (plain,), methods)
+        methods = {"__getitem__": __getitem__, "__iter__": __iter__, "__module__": original_class.__module__}
+        os.environ.__class__ = os.environb.__class__ = type(original_class.__name__, (original_class,), methods)
 
     def _looked_up(self, frame: FrameType, name: str | None) -> None:
-        """Note a variable that the user's code reads. Of a copy of all variables, those that the code names count.
+        """Record a variable that the user's code reads. `name` is None if the code copies all variables.
 
-        A name in that code may also be a prefix.
+        In that case, the uppercase strings in the code are recorded, both as names and as prefixes of names.
         """
         while frame.f_back is not None and frame.f_globals.get("__name__") in ("os", "collections.abc", "posixpath"):
             if name is not None and frame.f_code.co_name not in _GETTERS:
@@ -266,45 +274,50 @@ class Observer:
             frame = frame.f_back
         if not is_users(frame.f_globals) or (name is not None and self._copying == (id(frame), frame.f_lasti)):
             return
+
         names = [name]
         if name is None:
             self._copying = id(frame), frame.f_lasti
-            constants = [each for code in codes_in(frame.f_code) for each in code.co_consts]
+            constants = [constant for code in codes_in(frame.f_code) for constant in code.co_consts]
             constants += map(frame.f_globals.get, frame.f_code.co_names)
-            names = [os.fsdecode(each) for each in constants if type(each) in (str, bytes) and each.isupper()]
-            names += [f"{each}*" for each in names if each]
+            names = [
+                os.fsdecode(constant) for constant in constants if type(constant) in (str, bytes) and constant.isupper()
+            ]
+            names += [f"{prefix}*" for prefix in names if prefix]
         self._note_variables(frame, names)
 
     def _note_variables(self, frame: FrameType, names: Sequence[str | None]) -> None:
         for key, state in self.variables(names).items():
-            for footprint, is_kept in self._each(frame):
+            for footprint, is_inheritable in self._each(frame):
                 footprint.inputs.setdefault(key, state)
-                footprint.kept.update([key] if is_kept else [])
+                footprint.kept.update([key] if is_inheritable else [])
 
     def variables(self, names: Sequence[str | None]) -> Inputs:
         """Return the inputs for some variables, as the program would see them."""
-        counted = [each for each in names if isinstance(each, str) and not VOLATILE.match(each)]
-        found = Inputs()
-        if any(_OF_JOB_SIZE.match(str(each)) for each in names):
-            found[VARIABLE, JOB_SIZE] = None, MISSING
-        if counted:
-            for each in [SETUP, *counted]:
-                digest = digest_of_variable(each, self._original(each))
+        stable_names = [name for name in names if isinstance(name, str) and not VOLATILE.match(name)]
+        inputs = Inputs()
+        if any(_OF_JOB_SIZE.match(str(name)) for name in names):
+            inputs[VARIABLE, JOB_SIZE] = None, MISSING
+
+        if stable_names:
+            for name in [SETUP, *stable_names]:
+                digest = digest_of_variable(name, self._original(name))
                 if digest.hex() in (self._original(OF_SETUP) or ""):
-                    found[VARIABLE, FROM_SETUP + each] = None, MISSING
+                    inputs[VARIABLE, FROM_SETUP + name] = None, MISSING
                     continue
-                if each.startswith(IN_PATH):
+
+                if name.startswith(IN_PATH):
                     path = self._original(PATH_BEFORE) or self._original("PATH")
-                    digest = digest_of_program(each.removeprefix(IN_PATH), path)
-                elif each.startswith(IN_LIBRARY_PATH):
+                    digest = digest_of_program(name.removeprefix(IN_PATH), path)
+                elif name.startswith(IN_LIBRARY_PATH):
                     path = self._original(LIBRARY_PATH_BEFORE if self._original(SETUP) else LIBRARY_PATH)
-                    digest = digest_of_text(library_file(each.removeprefix(IN_LIBRARY_PATH), path or ""))
-                elif each.endswith("*"):
+                    digest = digest_of_text(library_file(name.removeprefix(IN_LIBRARY_PATH), path or ""))
+                elif name.endswith("*"):
                     digest = digest_of_variables(
-                        each[:-1], {it: self._original(it) for it in {*os.environ, *self._set}}
+                        name[:-1], {variable: self._original(variable) for variable in {*os.environ, *self._set}}
                     )
-                found[VARIABLE, each] = None, digest
-        return found
+                inputs[VARIABLE, name] = None, digest
+        return inputs
 
     def _original(self, name: str) -> str | None:
         """Return the value that a variable would have if no call had set it."""
@@ -314,14 +327,14 @@ class Observer:
         return self._set[name][1] if name in self._set and self._set[name][0] == value else value
 
 
-def _noting(note: Callable[..., None], frame: FrameType | None, *about: Any) -> None:
-    """Call `note` for an action of the code in `frame`, unless the taking of another note has caused the action."""
+def _noting(handler: Callable[..., None], frame: FrameType | None, *args: Any) -> None:
+    """Call `handler` for an action of the code in `frame`, unless another handler has caused the action."""
     if frame is not None and (thread := get_ident()) not in _busy:
         _busy.add(thread)
         try:
             # The action itself is about to fail with such an error, for example because a name has a null character.
             with suppress(OSError, ValueError, TypeError):
-                note(frame, *about)
+                handler(frame, *args)
         finally:
             _busy.discard(thread)
 
@@ -339,8 +352,14 @@ def path_in(footprint: Footprint, name: Any) -> str:
 def _linked_in_hdf5(name: str) -> list[str]:
     """Return the files behind the external links and virtual datasets near the start of an HDF5 file."""
     with suppress(OSError), open(name, "rb", buffering=0) as file:
-        strings = (it for it in file.read(HDF5_BYTES).split(b"\0") if it.endswith((b".h5", b".hdf5", b".hdf", b".nxs")))
-        return [*filter(os.path.isfile, (os.path.join(os.path.dirname(name), os.fsdecode(it)) for it in strings))]
+        strings = (
+            string
+            for string in file.read(HDF5_BYTES).split(b"\0")
+            if string.endswith((b".h5", b".hdf5", b".hdf", b".nxs"))
+        )
+        return [
+            *filter(os.path.isfile, (os.path.join(os.path.dirname(name), os.fsdecode(string)) for string in strings))
+        ]
     return []
 
 
@@ -351,21 +370,22 @@ def _listing(footprint: Footprint, directory: Any, pattern: str) -> str:
 
 
 def _is_globbing(frame: FrameType | None) -> bool:
-    """Return whether the code in a frame expands a pattern, which has been noted as a whole."""
-    is_found = False
+    """Return whether the code in a frame expands a pattern, which has been recorded as a whole."""
+    is_in_glob = False
     while frame is not None and (module := str(frame.f_globals.get("__name__")).partition(".")[0]):
         if module in ("glob", "pathlib") and frame.f_code.co_name in ("glob", "rglob", "glob0", "glob1"):
             return frame.f_code.co_name.isalpha()  # The last two raise no event of their own.
-        is_found |= module == "glob"
+        is_in_glob |= module == "glob"
         frame = frame.f_back if module in ("glob", "pathlib", "genericpath", "posixpath") else None
-    return is_found
+    return is_in_glob
 
 
 def _wrap(watchers: dict[Any, Callable[[FrameType, Any], None]]) -> None:
     """Replace functions that take a path, wherever a module has imported them, so that they call their watchers."""
     wrappers = {id(function): _watched(function, watcher) for function, watcher in watchers.items()}
-    for abilities in (os.supports_fd, os.supports_dir_fd, os.supports_follow_symlinks, os.supports_effective_ids):
-        abilities.update([wrappers[id(each)] for each in abilities if id(each) in wrappers])
+    for supported in (os.supports_fd, os.supports_dir_fd, os.supports_follow_symlinks, os.supports_effective_ids):
+        supported.update([wrappers[id(function)] for function in supported if id(function) in wrappers])
+
     for module_name, module in sys.modules.copy().items():
         namespace = attributes_of(module)
         if module_name != "posix":
@@ -378,16 +398,17 @@ def _watched(function: Callable[..., Any], watcher: Callable[[FrameType, Any], N
     is_scandir = function.__name__ == "scandir"
 
     @functools.wraps(function)
-    def watched(*args: Any, **kwargs: Any) -> Any:
+    def wrapper(*args: Any, **kwargs: Any) -> Any:
         frame = sys._getframe(0).f_back
         if is_scandir:  # The listing itself raises an event.
-            is_own = frame is not None and is_users(frame.f_globals) and not (args and isinstance(args[0], int))
-            found = function(*args, **kwargs)
-            return Entries(found, functools.partial(_noting, watcher)) if is_own else found
+            is_user_call = frame is not None and is_users(frame.f_globals) and not (args and isinstance(args[0], int))
+            entries = function(*args, **kwargs)
+            return Entries(entries, functools.partial(_noting, watcher)) if is_user_call else entries
+
         is_path = args and isinstance(args[0], str | bytes | os.PathLike) and kwargs.get("dir_fd") is None
         if is_path and frame is not None and not str(frame.f_globals.get("__name__")).startswith(_OURS):
             _noting(watcher, frame, args[0])
         return function(*args, **kwargs)
 
-    watched.__module__ = "os" if function.__module__ == "posix" else function.__module__  # for pickle
-    return watched
+    wrapper.__module__ = "os" if function.__module__ == "posix" else function.__module__  # for pickle
+    return wrapper

@@ -45,21 +45,22 @@ def is_users(namespace: dict[str, Any]) -> bool:
     path = namespace.get("__file__")
     if name == "__main__":
         return f"{_PACKAGE}." not in str(namespace.get("__package__"))
-    top = name.partition(".")[0]
-    return isinstance(path, str) and is_own(name, path, top if top in task_packages else "")
+    package = name.partition(".")[0]
+    return isinstance(path, str) and is_own(name, path, package if package in task_packages else "")
 
 
 def origin_of(frame: FrameType | None) -> Origin:
     """Return on whose behalf the code in this frame runs."""
-    has_user = is_kept = is_importing = False
+    has_user = is_cached = is_importing = False
     while frame is not None:
         namespace = frame.f_globals
         function = frame.f_code.co_name
         module = str(namespace.get("__name__"))
+
         if frame.f_code.co_filename.startswith("<frozen importlib"):
             if not has_user:
                 return Origin.NOBODY
-            is_kept = is_importing = True
+            is_cached = is_importing = True
         elif module.startswith(f"{_PACKAGE}."):
             if _CALLER in namespace:
                 break
@@ -70,11 +71,13 @@ def origin_of(frame: FrameType | None) -> Origin:
             is_importing = False
         elif not has_user and (module in _QUIET or function in _QUIET_FUNCTIONS):
             return Origin.NOBODY
-        is_kept |= type(namespace.get(function)).__name__ == "_lru_cache_wrapper" or module == "linecache"
+
+        is_cached |= type(namespace.get(function)).__name__ == "_lru_cache_wrapper" or module == "linecache"
         frame = frame.f_back
+
     if is_importing:
         return Origin.IMPORT
-    if is_kept:
+    if is_cached:
         return Origin.KEPT
     return Origin.CALL
 

@@ -113,13 +113,16 @@ def state_of(kind: int, name: str, hashes: bool = True) -> State:
     """Return the present state of a file or a listing. Without `hashes`, no file is opened."""
     if kind == LISTED:
         directory, _, pattern = name.partition("\0")
-        found = glob.glob(pattern, root_dir=directory, recursive=True, include_hidden=True)
-        names = (each for each in found if "__pycache__" not in each and not is_of_study(os.path.join(directory, each)))
+        matches = glob.glob(pattern, root_dir=directory, recursive=True, include_hidden=True)
+        names = (
+            match for match in matches if "__pycache__" not in match and not is_of_study(os.path.join(directory, match))
+        )
         return None, digest_of_text("\0".join(sorted(names)))
     if kind == LINK:
         return None, digest_of_text(os.readlink(name)) if os.path.islink(name) else MISSING
     if kind == ALLOWED:
         return None, bytes(os.access(name, mode) for mode in (os.F_OK, os.R_OK, os.W_OK, os.X_OK))
+
     # SQLite creates an empty write-ahead log even for a reader.
     if (status := status_of(name)) is None or (name.endswith("-wal") and not status.st_size):
         return None, MISSING
@@ -129,6 +132,7 @@ def state_of(kind: int, name: str, hashes: bool = True) -> State:
         return None, FILE
     if kind == MEASURED:
         return None, digest_of_text(f"{status.st_size} {status.st_mtime_ns}")
+
     if wait_s := unsettled_s(status):
         if status.st_size < SMALL_BYTES:  # Reading it again at each check is cheaper than waiting.
             return None, _digest_of_file.__wrapped__(name, stamp_in(status))
@@ -166,22 +170,30 @@ def _digest_of_file(path: str, stamp: Stamp) -> bytes:
 
 def digest_of_variables(prefix: str, variables: Mapping[str, str | None]) -> bytes:
     """Return the digest for an input such as "SIM_*", which stands for all variables with a prefix."""
-    found = sorted(item for item in variables.items() if item[0].startswith(prefix) and item[1] is not None)
-    return digest_of_text(ascii(found))
+    matches = sorted(item for item in variables.items() if item[0].startswith(prefix) and item[1] is not None)
+    return digest_of_text(ascii(matches))
 
 
 def digest_of_program(name: str, path: str | None) -> bytes:
     """Return the digest of the place where `path` has a program. All standard places count as the same."""
-    found = shutil.which(name, path=path)
-    usual = "/bin/", "/sbin/", "/usr/bin/", "/usr/sbin/", f"{sys.prefix}/bin/"
-    return FILE if found is None or found.startswith(usual) else digest_of_text(os.path.realpath(found))
+    program_path = shutil.which(name, path=path)
+    standard_directories = "/bin/", "/sbin/", "/usr/bin/", "/usr/sbin/", f"{sys.prefix}/bin/"
+    return (
+        FILE
+        if program_path is None or program_path.startswith(standard_directories)
+        else digest_of_text(os.path.realpath(program_path))
+    )
 
 
 def library_file(name: str, entries: str | None = None) -> str:
     """Return the file that a search path, by default the loader's, has for a shared library, or "" if it has none."""
     if entries is None:
         entries = os.environ.get(LIBRARY_PATH, "")
-    paths = (os.path.abspath(os.path.join(it, name)) for it in entries.split(os.pathsep) if entries and "/" not in name)
+    paths = (
+        os.path.abspath(os.path.join(directory, name))
+        for directory in entries.split(os.pathsep)
+        if entries and "/" not in name
+    )
     return next(filter(os.path.isfile, paths), "")
 
 
@@ -191,13 +203,15 @@ def canonical(distribution: str) -> str:
 
 def distributions() -> dict[str, str]:
     """Return the metadata directory of each installed distribution, by its canonical name."""
-    found: dict[str, str] = {}
+    directories: dict[str, str] = {}
     for directory in sys.path:
         with suppress(OSError, TypeError):
             for name in sorted(os.listdir(directory or ".")):
                 if name.endswith((".dist-info", ".egg-info")):
-                    found.setdefault(canonical(name.rpartition(".")[0].split("-")[0]), os.path.join(directory, name))
-    return found
+                    directories.setdefault(
+                        canonical(name.rpartition(".")[0].split("-")[0]), os.path.join(directory, name)
+                    )
+    return directories
 
 
 def version_in(metadata: str) -> bytes:

@@ -46,7 +46,7 @@ from .record import (
     status_of,
 )
 
-BETWEEN_MAX: Final = 1_000  # the most inputs that are noted between two recorded calls
+BETWEEN_MAX: Final = 1_000  # the most inputs that are recorded between two recorded calls
 CACHED_MAX: Final = 1_000
 FILLS_MAX: Final = 200  # A worker is renewed after this many calls have added inherited inputs, to keep records small.
 REST: Final = 100  # The constants of a function are looked up again after this many times as long as that took.
@@ -117,27 +117,39 @@ class Recorder:
         self._open.remove(recording)
 
     def begin(self, recording: Recording, functions: Sequence[Any], arguments: Sequence[Any]) -> None:
-        """Note the arguments of a call that is about to start, and its function together with the initializer."""
+        """Record the arguments of a call that is about to start, and its function together with the initializer."""
         if recording.footprint is not None:
             outputs = (*recording.footprint.written, *recording.footprint.appended)
-            self._shared_outputs += _still_open(it for it in outputs if not it.endswith(".log")) if outputs else ()
+            self._shared_outputs += (
+                _still_open(path for path in outputs if not path.endswith(".log")) if outputs else ()
+            )
             recording.footprint.kept.update(recording.footprint.inputs)
             self._inherit(recording.footprint)
             recording.footprint = None
+
         if (between := self._between) is not None:
             self._between = None
             self._inherit(between)
-        if (known := self._functions.get(recording.key)) is None:
+
+        if (cached := self._functions.get(recording.key)) is None:
             if len(self._functions) >= CACHED_MAX:
                 self._functions = {}
                 self._constants = {}
-            found = Findings(functions, follows_code=True)
-            known = self._functions[recording.key] = frozenset(found.modules), found.strings, frozenset(found.mapped)
-        modules, recording.strings, recording.mapped = known
+            findings = Findings(functions, follows_code=True)
+            cached = self._functions[recording.key] = (
+                frozenset(findings.modules),
+                findings.strings,
+                frozenset(findings.mapped),
+            )
+        modules, recording.strings, recording.mapped = cached
+
         if not NUMBERS.issuperset(map(type, arguments)):
-            given = Findings(arguments, follows_code=False)
-            modules = modules.union(given.modules, Findings(given.code, follows_code=True).modules)
-            self._name(recording, given.strings, are_arguments=True)
+            argument_findings = Findings(arguments, follows_code=False)
+            modules = modules.union(
+                argument_findings.modules, Findings(argument_findings.code, follows_code=True).modules
+            )
+            self._name(recording, argument_findings.strings, are_arguments=True)
+
         recording.began_s = time.perf_counter()
         recording.modules = modules
         if recording.mapped:
@@ -149,31 +161,33 @@ class Recorder:
     def record(self, recording: Recording, is_final: bool = True) -> bytes:
         """Return the packed record of what a call has used so far, or b"" if that is nothing."""
         if len(self._open) > 1:
-            for other in [*self._open]:
-                if other is not recording and other.footprint is not None:
-                    self._inherit(other.footprint)
-        if self._scanned != (scanned := (len(sys.modules), len(self._observer.compiled))):
-            self._scanned = scanned
+            for other_recording in [*self._open]:
+                if other_recording is not recording and other_recording.footprint is not None:
+                    self._inherit(other_recording.footprint)
+
+        if self._scanned != (counts := (len(sys.modules), len(self._observer.compiled))):
+            self._scanned = counts
             self._scan_compiled()
+
         self._note_unseen(recording)
         if recording.footprint is None and recording.earlier is None and not recording.is_incomplete:
-            if (
-                packed := self._usual.get(key := (recording.key, recording.modules, recording.hiding, scanned))
-            ) is None:
+            if (packed := self._usual.get(key := (recording.key, recording.modules, recording.hiding, counts))) is None:
                 with self._lock:
                     self._usual = self._usual if len(self._usual) < CACHED_MAX else {}
                     packed = self._usual[key] = self._packed(recording, {})
             return packed
+
         footprint = self._footprint(recording)
-        own = footprint.settle(footprint.may_write, is_final)
+        call_inputs = footprint.settle(footprint.may_write, is_final)
         with self._lock:
-            return self._packed(recording, own)
+            return self._packed(recording, call_inputs)
 
     def resume(self, recording: Recording, packed: bytes) -> None:
         """Add a record of an earlier attempt, or of another rank of the same job."""
         record = Record.unpack(packed)
         footprint = self._footprint(recording)
-        earlier = recording.earlier or {}
+        earlier_inputs = recording.earlier or {}
+
         for kind, name, state in record.inputs:
             if kind not in (VARIABLE, LIBRARY):
                 footprint.absolute.update([name.partition("\0")[0]] if os.path.isabs(name) else [])
@@ -181,8 +195,9 @@ class Recorder:
             if kind == WRITTEN:
                 footprint.write(name)
             else:
-                earlier[kind, name] = state
-        recording.earlier = earlier
+                earlier_inputs[kind, name] = state
+
+        recording.earlier = earlier_inputs
         recording.is_incomplete = recording.is_incomplete or record.is_incomplete
 
     def is_stale(self) -> bool:
@@ -192,22 +207,33 @@ class Recorder:
         """
         if not (self._inherited or self._compiled or self._held):
             return False
-        held = [*self._inherited.items(), *self._compiled.items(), *islice(reversed(self._held.items()), CACHED_MAX)]
-        files = ((kind, name, state) for (kind, name), state in held if kind != VARIABLE)
-        return self._is_spoiled or self._fills > FILLS_MAX or not all(is_unchanged(*each) for each in files)
+        retained = [
+            *self._inherited.items(),
+            *self._compiled.items(),
+            *islice(reversed(self._held.items()), CACHED_MAX),
+        ]
+        files = ((kind, name, state) for (kind, name), state in retained if kind != VARIABLE)
+        return self._is_spoiled or self._fills > FILLS_MAX or not all(is_unchanged(*file) for file in files)
 
     def _footprints(self, is_input: bool) -> list[Footprint]:
         """Return the footprints that an event belongs to. A thread that a call has started does not know its call."""
         recording = _current.get()
-        found = [self._footprint(each) for each in ([recording] if recording in self._open else [*self._open]) if each]
-        if not found and (is_input or self._between is not None):
+        footprints = [
+            self._footprint(candidate)
+            for candidate in ([recording] if recording in self._open else [*self._open])
+            if candidate
+        ]
+        if not footprints and (is_input or self._between is not None):
             between = self._between = self._between or Footprint(os.getcwd(), hashes=False)
-            found = [between] if len(between.inputs) + len(between.written) + len(between.ignored) < BETWEEN_MAX else []
+            footprints = (
+                [between] if len(between.inputs) + len(between.written) + len(between.ignored) < BETWEEN_MAX else []
+            )
+
         if is_input:
-            for footprint in found:
+            for footprint in footprints:
                 if footprint.user_state is None:
                     footprint.user_state = user_state()
-        return found
+        return footprints
 
     def _footprint(self, recording: Recording) -> Footprint:
         if recording.footprint is None:
@@ -217,7 +243,7 @@ class Recorder:
         return recording.footprint
 
     def _name(self, recording: Recording, strings: Iterable[str], are_arguments: bool = False) -> None:
-        """Note the strings that name files. Arguments may also name outputs that do not exist yet."""
+        """Record the strings that name files. Arguments may also name outputs that do not exist yet."""
         for string in strings:
             name = os.path.expanduser(string) if string.startswith("~") else string
             is_possible = 0 < len(name) < PATH_MAX and "\0" not in name and "\n" not in name
@@ -228,15 +254,17 @@ class Recorder:
                 footprint.arguments.update([path] * are_arguments)
 
     def _name_constants(self, recording: Recording) -> None:
-        """Note the files that the function's constants and globals name, if its code may read them unseen."""
+        """Record the files that the function's constants and globals name, if its code may read them unseen."""
         recording.hiding = unwatched_in(recording.modules, len(sys.modules)) or recording.hiding
         if not recording.strings or not (recording.hiding or (self._compiled and self._has_compiled())):
             return
+
         until_s, names = self._constants.get(recording.key, (0.0, []))
         if (now_s := time.perf_counter()) > until_s:
-            names = [it for it in recording.strings if it.strip("./") and "\0" not in it]
-            names = [it for it in names if len(it) < PATH_MAX and status_of(os.path.expanduser(it))]
+            names = [name for name in recording.strings if name.strip("./") and "\0" not in name]
+            names = [name for name in names if len(name) < PATH_MAX and status_of(os.path.expanduser(name))]
             self._constants[recording.key] = now_s + REST * (time.perf_counter() - now_s), names
+
         recording.strings = ()
         self._name(recording, names)
         if names and recording.footprint is not None and recording.footprint.user_state is None:
@@ -246,7 +274,7 @@ class Recorder:
         return any(kind == READ and not name.endswith(".py") for kind, name in [*self._compiled])
 
     def _note_unseen(self, recording: Recording) -> None:
-        """Note what a call may have used without a hook seeing it."""
+        """Record what a call may have used without a hook seeing it."""
         footprint = recording.footprint
         if system.has_children() and not (footprint and (VARIABLE, IN_SUBPROCESS) in footprint.inputs):
             recording.hiding = recording.hiding or ("its child processes",)
@@ -254,10 +282,12 @@ class Recorder:
             recording.hiding = recording.hiding or ("sqlite3",)
         if footprint is not None and footprint.hides_reads:
             recording.is_incomplete |= not footprint.add_directories() and DECLARES_FILES not in recording.key
+
         self._name_constants(recording)
         if (footprint := recording.footprint) is not None and (recording.hiding or self._has_compiled()):
             footprint.may_write = True
             footprint.add_directories(only_unused=True)
+
         for path in recording.mapped:  # Nobody knows which part a call has written, so each call must run again.
             if self._mapped[path] is None or self._mapped[path] != state_of_mapped(path):
                 self._mapped[path] = None
@@ -268,66 +298,86 @@ class Recorder:
         has_changed = footprint.user_state is not None and footprint.user_state != user_state()
         if not has_changed and not footprint.kept and not footprint.written:
             return
+
         with self._lock:
             outputs = [key for key in self._inherited if key[1] in footprint.written]
-            kept = {
+            new_inputs = {
                 key: state
                 for key, state in (footprint.settle(True, False) if has_changed or footprint.kept else {}).items()
                 if key[0] != WRITTEN and key not in self._inherited and not key[1].startswith(self._private)
                 if has_changed or key in footprint.kept
             }
-            for key in [key for key in kept if key[1] in footprint.arguments]:  # Other calls will name the file too.
-                self._held.setdefault(key, kept.pop(key))
-            if kept or outputs:
-                self._inherited = {key: it for key, it in (self._inherited | kept).items() if key not in outputs}
+            for key in [
+                key for key in new_inputs if key[1] in footprint.arguments
+            ]:  # Other calls will name the file too.
+                self._held.setdefault(key, new_inputs.pop(key))
+
+            if new_inputs or outputs:
+                self._inherited = {
+                    key: state for key, state in (self._inherited | new_inputs).items() if key not in outputs
+                }
                 self._absolute |= footprint.absolute
                 self._fills = self._fills + 1
                 self._usual = {}
 
     def _scan_compiled(self) -> None:
         directory = self.project or os.getcwd()
-        found = dict.fromkeys(self._observer.compiled.copy(), False) | compiled_files(
+        is_replaced_by_path = dict.fromkeys(self._observer.compiled.copy(), False) | compiled_files(
             [directory, *own_path()], bool(self.project)
         )
+
         for name in self._observer.searched.copy():
             if (path := library_file(name)) and is_data(path, directory):
-                found.setdefault(path, False)
+                is_replaced_by_path.setdefault(path, False)
                 with self._lock:
                     self._compiled = self._observer.variables([IN_LIBRARY_PATH + name]) | self._compiled
                     self._usual = {}
+
         with self._lock:
-            for path, is_replaced in found.items():
+            for path, is_replaced in is_replaced_by_path.items():
                 if (READ, path) not in self._compiled and is_data(path, directory) and os.path.isfile(path):
                     self._compiled[READ, path] = UNKNOWN if is_replaced else state_of(READ, path)
                     self._usual = {}
 
-    def _packed(self, recording: Recording, own: Inputs) -> bytes:
-        found = dict(own)
+    def _packed(self, recording: Recording, call_inputs: Inputs) -> bytes:
+        all_inputs = dict(call_inputs)
         absolute = self._absolute | (recording.footprint.absolute if recording.footprint else set())
-        older = [self._inherited, recording.earlier or {}, {key: self._held[key] for key in own if key in self._held}]
+        older_inputs = [
+            self._inherited,
+            recording.earlier or {},
+            {key: self._held[key] for key in call_inputs if key in self._held},
+        ]
         if VERSIONED not in recording.key:
-            older += [libraries_of(recording.modules, len(sys.modules)), self._compiled]
+            older_inputs += [libraries_of(recording.modules, len(sys.modules)), self._compiled]
+
         appended = [*self._shared_outputs, *(recording.footprint.appended if recording.footprint else ())]
         for path in sorted(filter(os.path.isfile, appended))[:1]:
-            found[VARIABLE, APPENDED + os.path.basename(path)] = None, MISSING
+            all_inputs[VARIABLE, APPENDED + os.path.basename(path)] = None, MISSING
         if DECLARES_FILES not in recording.key:
-            found |= {(VARIABLE, HIDING + name): (None, MISSING) for name in recording.hiding}
+            all_inputs |= {(VARIABLE, HIDING + name): (None, MISSING) for name in recording.hiding}
         if self._has_compiled():
-            found[VARIABLE, IN_COMPILED] = None, MISSING
-        for (kind, name), state in (pair for inputs in older for pair in inputs.items()):
-            if (WRITTEN, name) not in found and (other := found.setdefault((kind, name), state)) != state:
-                is_same = (state[1] and state[1] == other[1]) or (state[0] and state[0] == other[0])
-                found[kind, name] = other if is_same else UNKNOWN
+            all_inputs[VARIABLE, IN_COMPILED] = None, MISSING
+
+        for (kind, name), state in (pair for inputs in older_inputs for pair in inputs.items()):
+            if (WRITTEN, name) not in all_inputs and (
+                other_state := all_inputs.setdefault((kind, name), state)
+            ) != state:
+                is_same = (state[1] and state[1] == other_state[1]) or (state[0] and state[0] == other_state[0])
+                all_inputs[kind, name] = other_state if is_same else UNKNOWN
                 self._is_spoiled |= not is_same and (kind, name) in self._held
+
         inputs = [
             (kind, name if name.partition("\0")[0] in absolute else self._relative(name), state)
-            for (kind, name), state in found.items()
+            for (kind, name), state in all_inputs.items()
             if not name.startswith(self._private)
         ]
         if not (setup := os.environ.get(SETUP, "")) and not inputs and not recording.is_incomplete:
             return b""
-        of_setup = bytes.fromhex(os.environ.get(SETUP_FILES, ""))
-        return Record((*inputs,), self.project, _host(), sys.prefix, recording.is_incomplete, setup, of_setup).pack()
+
+        setup_record = bytes.fromhex(os.environ.get(SETUP_FILES, ""))
+        return Record(
+            (*inputs,), self.project, _host(), sys.prefix, recording.is_incomplete, setup, setup_record
+        ).pack()
 
     def _relative(self, name: str) -> str:
         if self.is_portable and name.startswith(f"{self.project}\0"):
@@ -337,8 +387,8 @@ class Recorder:
 
 def _still_open(paths: Iterable[str]) -> list[str]:
     """Return those files that this process has open."""
-    held = {(it.st_dev, it.st_ino) for it in map(status_of, system.descriptors()) if it}
-    return [path for path in paths if (it := status_of(path)) and (it.st_dev, it.st_ino) in held]
+    open_inodes = {(status.st_dev, status.st_ino) for status in map(status_of, system.descriptors()) if status}
+    return [path for path in paths if (status := status_of(path)) and (status.st_dev, status.st_ino) in open_inodes]
 
 
 @lru_cache(maxsize=1)

@@ -14,21 +14,23 @@ from ..code.constants import ATOMS
 
 def complete_class(cls: type, body: dict[str, Any], attributes: dict[str, Any]) -> None:
     """Change the two dictionaries of a class's pickle. The class is created from `body`, and then gets `attributes`."""
-    own = vars(cls)
+    class_dict = vars(cls)
     if issubclass(cls, Enum):
         body.clear()
         for name, member in cls.__members__.items():
             body[name] = member.value
             attributes.pop(name, None)
         return
-    for name, value in own.items():
+
+    for name, value in class_dict.items():
         if name in attributes:
             attributes[name] = attributes.pop(name)
         elif type(value) in ATOMS and not name.startswith("_"):  # cloudpickle leaves out a value that a base has too.
             attributes[name] = value
-    if "__slots__" in own and not issubclass(cls, tuple):  # `NamedTuple` refuses this name.
-        body["__slots__"] = own["__slots__"]
-        if own["__slots__"] and not cls.__dictoffset__ and not hasattr(cls, "__setstate__"):
+
+    if "__slots__" in class_dict and not issubclass(cls, tuple):  # `NamedTuple` refuses this name.
+        body["__slots__"] = class_dict["__slots__"]
+        if class_dict["__slots__"] and not cls.__dictoffset__ and not hasattr(cls, "__setstate__"):
             attributes["__setstate__"] = _FILL_SLOTS
 
 

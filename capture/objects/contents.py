@@ -105,11 +105,13 @@ class Contents(Digester):
         self.code: list[Any] = []  # the functions, classes and modules
         self.containers: list[Any] = []  # the small dictionaries, lists, sets and arrays, which are cheap to watch
         self.arrays: list[Any] = []
+
         self.value = value
         self.key = key
         self._homes = homes
         self._is_rough = is_rough
         self._in_library = 0
+
         try:
             self.result = ABSENT if value is MISSING else self.digest(value)[:16]
         except RecursionError:
@@ -124,12 +126,14 @@ class Contents(Digester):
         if (home := home or self._homes.get(id(value))) is not None and home != self.key:
             self.references[id(value)] = home
             return hashed(f"at {home}", ())
+
         if cls in (*CONTAINERS, tuple, frozenset):
-            if len(value) > WATCHED_MAX and (found := _of_plain_data(value)) is not None:
-                return found
+            if len(value) > WATCHED_MAX and (digest := _of_plain_data(value)) is not None:
+                return digest
             if cls in CONTAINERS and len(value) <= WATCHED_MAX:
                 self.containers.append(value)
             return super()._of_object(value)
+
         if cls is FunctionType or issubclass(cls, type | ModuleType):
             return self.of_code(value)
         if is_generator(value) or issubclass(cls, logging.Logger):
@@ -138,7 +142,7 @@ class Contents(Digester):
 
     def _of_instance(self, value: Any) -> bytes:
         cls = type(value)
-        found = None
+        digest = None
         if cls.__module__ == "numpy" and cls.__name__ in ("memmap", "ndarray"):
             if getattr(value, "filename", None) is not None or (self._is_rough and not value.dtype.hasobject):
                 return hashed(f"mapped {getattr(value, 'filename', '')} {value.dtype} {value.shape}", ())
@@ -146,32 +150,36 @@ class Contents(Digester):
             self.arrays.append(value)
             if (home := self._homes.get(id(value.base))) is not None and type(value.base) is cls:
                 self.arrays.append(value.base)
-                place = value.ctypes.data - value.base.ctypes.data, value.shape, value.strides, str(value.dtype)
-                return hashed(f"view of {home} {place}", [self.digest(value.base)])
+                layout = value.ctypes.data - value.base.ctypes.data, value.shape, value.strides, str(value.dtype)
+                return hashed(f"view of {home} {layout}", [self.digest(value.base)])
+
         if cls is CACHE:
             self.code.append(value)
+
         is_library = not holds_data(cls)
-        before = (dict(self.references), dict(self.kept))
+        saved_findings = (dict(self.references), dict(self.kept))
         self._in_library += is_library
         try:
             if not _belongs_to_process(value):
-                found = super()._of_object(value)
+                digest = super()._of_object(value)
         except RecursionError:
             raise
         except Exception:  # Pickling methods can raise anything.
-            self.references, self.kept = before
+            self.references, self.kept = saved_findings
         finally:
             self._in_library -= is_library
+
         if not is_library:
             self.code.append(cls)
             attributes = getattr(value, "__dict__", None)
             self.containers += [attributes] if isinstance(attributes, dict) else []
             self.containers += [value] if isinstance(value, CONTAINERS) and len(value) <= WATCHED_MAX else []
-        if found is None and self._in_library:
+
+        if digest is None and self._in_library:
             raise _Opaque
-        if found is None:  # The user's functions in it, as in a decorator's wrapper, still run in the worker.
-            self.code += [it for it in _attributes(value) if type(it) is FunctionType]
-        return found or self._keep(value)
+        if digest is None:  # The user's functions in it, as in a decorator's wrapper, still run in the worker.
+            self.code += [attribute for attribute in _attributes(value) if type(attribute) is FunctionType]
+        return digest or self._keep(value)
 
     def _keep(self, value: object) -> bytes:
         self.kept[id(value)] = value
@@ -182,23 +190,28 @@ class Contents(Digester):
         if isinstance(value, ModuleType):
             return hashed(f"module {stored_name(str(attributes_of(value).get('__name__')))}", ())
         if isinstance(value, type):
-            members = [it for it in vars(value).items() if it[0][:2] != "__" or type(it[1]) is FunctionType]
+            members = [item for item in vars(value).items() if item[0][:2] != "__" or type(item[1]) is FunctionType]
             name = f"{value.__module__}:{value.__qualname__}"
             return self.of_all(name, value.__bases__, *members) if value.__module__ == "__main__" else hashed(name, ())
         if (table := dispatch_table(value)) is not None:
             return self.of_all("dispatch", *table.items())
+
         code = drop_random_hash(value.__code__)
         namespace = value.__globals__
         module = namespace.get("__name__")
         parts: list[Any] = [value.__defaults__, value.__kwdefaults__, *map(cell_value, value.__closure__ or ())]
         self.containers.append(vars(value))
+
         if module == "__main__":
-            names = sorted({name for each in codes_in(code) for name in each.co_names} & namespace.keys())
+            names = sorted({name for inner_code in codes_in(code) for name in inner_code.co_names} & namespace.keys())
             parts += [(name, namespace[name]) for name in names]
         # A named function of a module is the same in both processes, even if its bytecode is not, as under pytest.
         if module == "__main__" or code.co_name in ("<lambda>", "_"):
-            constants = ([it for it in each.co_consts if type(it) is not type(code)] for each in codes_in(code))
-            parts += [[(each.co_code, each.co_names) for each in codes_in(code)], *constants]
+            constants = (
+                [constant for constant in inner_code.co_consts if type(constant) is not type(code)]
+                for inner_code in codes_in(code)
+            )
+            parts += [[(inner_code.co_code, inner_code.co_names) for inner_code in codes_in(code)], *constants]
         return self.of_all(
             f"{stored_name(str(module))}:{code.co_qualname} {_rank(str(module), code)}", vars(value), *parts
         )
@@ -224,7 +237,7 @@ def _belongs_to_process(value: object) -> bool:
     if cls.__module__.startswith("multiprocessing.managers"):
         return False
     is_of_system = cls.__module__.partition(".")[0] in ("_thread", "threading", "os", "weakref", "tempfile", "_io")
-    return is_of_system or isinstance(value, io.IOBase) or any("__del__" in vars(each) for each in cls.__mro__)
+    return is_of_system or isinstance(value, io.IOBase) or any("__del__" in vars(base) for base in cls.__mro__)
 
 
 class _PlainPickler(pickle.Pickler):

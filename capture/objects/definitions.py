@@ -31,10 +31,10 @@ class Unresolved(NamedTuple):
 
 def is_importable(value: Any) -> bool:
     """Return whether a worker process finds a definition by importing its module."""
-    found: object = None if value.__module__ == "__main__" else sys.modules.get(value.__module__)
+    target: object = None if value.__module__ == "__main__" else sys.modules.get(value.__module__)
     for name in getattr(value, "__qualname__", value.__name__).split("."):
-        found = getattr(found, name, None)
-    return found is value
+        target = getattr(target, name, None)
+    return target is value
 
 
 def is_dispatcher(function: FunctionType) -> bool:
@@ -44,9 +44,9 @@ def is_dispatcher(function: FunctionType) -> bool:
 
 def dispatcher_state(function: Any) -> tuple[list[tuple[type, Any]], dict[str, Any]]:
     """Return the implementations of a generic function, and the attributes that `singledispatch` has not added."""
-    own = {name: getattr(function, name) for name in ("__module__", "__name__", "__qualname__")}
-    own |= {name: value for name, value in vars(function).items() if name not in vars(_DISPATCHER)}
-    return [*function.registry.items()], own
+    attributes = {name: getattr(function, name) for name in ("__module__", "__name__", "__qualname__")}
+    attributes |= {name: value for name, value in vars(function).items() if name not in vars(_DISPATCHER)}
+    return [*function.registry.items()], attributes
 
 
 def set_dispatcher(function: Any, state: tuple[Sequence[tuple[type, Any]], Mapping[str, Any]]) -> None:
@@ -74,8 +74,8 @@ def parameter_source(parameter: Any, values: list[Any]) -> str:
     source = _STARS[type(parameter).__name__] + str(parameter.__name__)
     if type(parameter) is typing.TypeVar:
         if constraints := lazy_value(parameter, "__constraints__"):
-            each = [constraints] * 2 if isinstance(constraints, Unresolved) else constraints
-            source += f": ({', '.join(map(read, each))},)"
+            choices = [constraints] * 2 if isinstance(constraints, Unresolved) else constraints
+            source += f": ({', '.join(map(read, choices))},)"
         elif (bound := lazy_value(parameter, "__bound__")) is not None:
             source += f": {read(bound)}"
     if hasattr(parameter, "has_default") and parameter.has_default():
@@ -86,7 +86,7 @@ def parameter_source(parameter: Any, values: list[Any]) -> str:
 def alias_source(alias: Any) -> tuple[str, list[Any]]:
     """Return the `type` statement of an alias, and the values that the statement reads."""
     values = [lazy_value(alias, "__value__")]
-    parameters = ", ".join(parameter_source(each, values) for each in alias.__type_params__)
+    parameters = ", ".join(parameter_source(parameter, values) for parameter in alias.__type_params__)
     return f"type {alias.__name__}{parameters and f'[{parameters}]'} = __value__(0)", values
 
 
@@ -113,8 +113,8 @@ def set_values(definition: object, state: tuple[list[Any], list[Any]]) -> None:
 
 def define(key: str, make: Callable[..., Any], *arguments: Any) -> Any:
     """Return the definition that has this key. It is made only once for a program, because it is compared with `is`."""
-    known = unpickling.current_definitions()
-    return known[key] if key in known else known.setdefault(key, make(*arguments))
+    definitions = unpickling.current_definitions()
+    return definitions[key] if key in definitions else definitions.setdefault(key, make(*arguments))
 
 
 def key_of(value: object) -> str:
@@ -124,7 +124,7 @@ def key_of(value: object) -> str:
 
 def definition_of(key: str) -> Any:
     """Return this program's definition for a key in a result."""
-    sent = (value for value, own in [*_sent.values()] if own == key)
+    sent = (value for value, sent_key in [*_sent.values()] if sent_key == key)
     return namesakes.find(key, next(sent, None) or unpickling.received_definitions().get(key))
 
 

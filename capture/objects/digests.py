@@ -77,12 +77,13 @@ class Digester(ABC):
             if cls is str and "@" in value:
                 self.queries.append(value)
             return sha256(b"=" + ascii(value).encode()).digest()
-        if (known := self._seen.get(id(value))) is not None:
-            return known[1]
+
+        if (cached := self._seen.get(id(value))) is not None:
+            return cached[1]
         self._seen[id(value)] = value, hashed(f"cycle {len(self._seen)}", ())  # for values that contain themselves
-        found = self._of_object(value)
-        self._seen[id(value)] = value, found
-        return found
+        digest = self._of_object(value)
+        self._seen[id(value)] = value, digest
+        return digest
 
     def of_all(self, tag: str, *values: Any) -> bytes:
         """Return one digest for a label and several values."""
@@ -91,7 +92,7 @@ class Digester(ABC):
     def _of_object(self, value: Any) -> bytes:
         cls = type(value)
         if cls is list or cls is tuple:
-            self.queries += [each for each in value if type(each) is str and "@" in each]
+            self.queries += [item for item in value if type(item) is str and "@" in item]
             return digest_of_atoms(value) or self.of_all(cls.__name__, *value)
         if cls is dict or cls is MappingProxyType:
             items = [self.of_all("item", key, item) for key, item in [*value.items()]]
@@ -101,17 +102,19 @@ class Digester(ABC):
             return hashed(cls.__name__, sorted(map(self.digest, value)))
         if cls.__module__ == "numpy" and isinstance(value, sys.modules["numpy"].number):
             return hashed(f"{cls.__name__} {value.dtype.str}", [value.tobytes()])
+
         self.is_plain = False
         if cls is FunctionType or issubclass(cls, type | ModuleType):
             return self.of_code(value)
         if cls is object:
             return hashed(f"sentinel {self.sentinels.setdefault(id(value), len(self.sentinels))}", ())
-        if issubclass(cls, _IGNORED) or any(value is each for each in (sys.stdout, sys.stderr)):
+        if issubclass(cls, _IGNORED) or any(value is stream for stream in (sys.stdout, sys.stderr)):
             return hashed("ignored", ())
         if name := global_generator(value):
             return hashed(name, ())
-        found = self._of_descriptor(value) or self._of_typing_object(value) or self._of_library_object(value)
-        return found or self._of_reduced(value)
+
+        digest = self._of_descriptor(value) or self._of_typing_object(value) or self._of_library_object(value)
+        return digest or self._of_reduced(value)
 
     def _of_descriptor(self, value: Any) -> bytes | None:
         cls = type(value)
@@ -166,10 +169,10 @@ class Digester(ABC):
                 value.is_quantized or value.is_meta or value.is_nested
             ):
                 torch = sys.modules["torch"]
-                form = (cls, value.dtype, value.shape, value.stride(), value.device)
+                layout = (cls, value.dtype, value.shape, value.stride(), value.device)
                 flat = torch.empty(value.numel(), dtype=value.dtype, device="cpu").copy_(value.detach().reshape(-1))
                 data = sha256(flat.view(torch.uint8).numpy() if len(flat) else b"").digest()
-                return self.of_all(str(form), data, value.requires_grad, value.is_leaf and value.grad, vars(value))
+                return self.of_all(str(layout), data, value.requires_grad, value.is_leaf and value.grad, vars(value))
             case "builtins", "sentinel":
                 return namesakes.note(value, hashed(f"sentinel {value.__module__}.{value.__name__}", ()))
             case "builtins", "lazy_import":  # The import has failed.
@@ -197,10 +200,11 @@ class Digester(ABC):
             module = sys.modules.get(getattr(value, "__module__", None) or "")
             wrapped = getattr(value, "__wrapped__", None)
             return self.of_all("global", type(value), reduced, wrapped or module)
-        make, arguments, state, items, pairs = (*reduced, None, None, None)[:5]
+
+        constructor, arguments, state, items, pairs = (*reduced, None, None, None)[:5]
         if isinstance(value, set | frozenset):  # A subclass of set lists its items in any order.
             arguments = (frozenset(value),)
-        return self.of_all("object", make, arguments, self._in_order(state), [*(items or ())], [*(pairs or ())])
+        return self.of_all("object", constructor, arguments, self._in_order(state), [*(items or ())], [*(pairs or ())])
 
     def _in_order(self, state: Any) -> Any:
         """Return an object's attributes in a form in which their order does not count."""

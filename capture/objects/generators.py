@@ -16,20 +16,24 @@ def is_unseeded(generator: Any) -> bool:
     """Return whether the script has visibly created this global without a seed, and has not set its state."""
     for name, is_passed in _without_seed(len(script_texts())).items():
         if value_at(("__main__", name)) is generator:
-            bits = getattr(generator, "bit_generator", None)
-            if bits is None:  # Only a Generator shows whether some function has given it another stream.
+            bit_generator = getattr(generator, "bit_generator", None)
+            if bit_generator is None:  # Only a Generator shows whether some function has given it another stream.
                 return not is_passed
-            return bool(bits.state["state"].get("inc") == type(bits)(bits._seed_seq).state["state"].get("inc", -1))
+            return bool(
+                bit_generator.state["state"].get("inc")
+                == type(bit_generator)(bit_generator._seed_seq).state["state"].get("inc", -1)
+            )
     return False
 
 
 @lru_cache(maxsize=1)
-def _without_seed(cells: int) -> dict[str, bool]:
+def _without_seed(cell_count: int) -> dict[str, bool]:
     """Return the names that are only ever assigned a generator without a seed, and whether each is passed on."""
     nodes: list[ast.AST] = []
     for text in script_texts():
         with suppress(SyntaxError, ValueError):
             nodes += ast.walk(ast.parse(text))
+
     targets = set[ast.Name]()
     owners = set[ast.AST]()
     seeded = set[str]()
@@ -43,6 +47,15 @@ def _without_seed(cells: int) -> dict[str, bool]:
             case ast.Attribute(owner, attribute):
                 owners.add(owner)
                 seeded.update(dotted(node)[:1] if attribute in SETTING_STATE else ())
-    others = [it for it in nodes if isinstance(it, ast.Name) and it not in targets and it not in owners]
-    seeded.update(it.id for it in others if isinstance(it.ctx, ast.Store))
-    return {it.id: any(other.id == it.id for other in others) for it in targets if it.id not in seeded}
+
+    other_uses = [
+        name_node
+        for name_node in nodes
+        if isinstance(name_node, ast.Name) and name_node not in targets and name_node not in owners
+    ]
+    seeded.update(name_node.id for name_node in other_uses if isinstance(name_node.ctx, ast.Store))
+    return {
+        name_node.id: any(use.id == name_node.id for use in other_uses)
+        for name_node in targets
+        if name_node.id not in seeded
+    }

@@ -41,8 +41,9 @@ def own_or_copy(arguments: tuple[Any, Key, bytes | None, bytes]) -> Any:
         if key not in namespace.orphans and (import_module(key[0]) and value_at(key, True)) is MISSING:
             raise LookupError(f"the call uses {'.'.join(key)}, which the worker lacks")
         return namespace.orphans[key] if key in namespace.orphans else value_at(key)
+
     if (key, digest) not in namespace.is_equal:
         with suppress(Exception, SystemExit):  # The copy serves if this process cannot import the module.
             import_module(key[0])
         namespace.is_equal[key, digest] = Contents(key, value_at(key), {}).result == digest
-    return own if namespace.is_equal[key, digest] and (own := value_at(key)) is not MISSING else copy
+    return local_value if namespace.is_equal[key, digest] and (local_value := value_at(key)) is not MISSING else copy

@@ -56,28 +56,40 @@ def find(key: str, sent: Any) -> Any:
     classes = reached.get()
     if sent is not None and (classes is None or " " not in key):
         return sent
+
     hint = "compute the result again with reuse=False"
     if " " not in key:
         raise NotFound("an earlier version of Penstock has stored this result without the names of its classes", hint)
+
     _, digest, name = key.split(" ", 2)
-    used = (classes or {}).get(name, {})
-    if id(sent) in used:
+    candidates = (classes or {}).get(name, {})
+    if id(sent) in candidates:
         return sent
-    used = {key: each for key, each in used.items() if not any(_replaces(it, each[0]) for it, _ in used.values())}
-    found = [cls for cls, own in used.values() if len(used) == 1 or own == digest] if used else _named(name)
-    if len(found) == 1:
-        return found[0]
-    if sent is not None and not used:
+
+    candidates = {
+        key: entry
+        for key, entry in candidates.items()
+        if not any(_replaces(candidate, entry[0]) for candidate, _ in candidates.values())
+    }
+    matches = (
+        [cls for cls, class_digest in candidates.values() if len(candidates) == 1 or class_digest == digest]
+        if candidates
+        else _named(name)
+    )
+    if len(matches) == 1:
+        return matches[0]
+    if sent is not None and not candidates:
         return sent
-    problem = "has several classes" if used or found else "has no class"
+
+    problem = "has several classes" if candidates or matches else "has no class"
     raise NotFound(f"the result refers to {name.partition(':')[2]}, and this program {problem} of that name", hint)
 
 
 def _replaces(cls: Any, draft: Any) -> bool:
     """Return whether `dataclass(slots=True)` has made `cls` from `draft`, to which its methods may still refer."""
-    own, its = (getattr(each, "__dict__", {}) for each in (cls, draft))
-    is_copy = own.get("__dataclass_fields__", cls) is its.get("__dataclass_fields__")
-    return is_copy and "__slots__" in own and "__slots__" not in its
+    class_dict, draft_dict = (getattr(owner, "__dict__", {}) for owner in (cls, draft))
+    is_copy = class_dict.get("__dataclass_fields__", cls) is draft_dict.get("__dataclass_fields__")
+    return is_copy and "__slots__" in class_dict and "__slots__" not in draft_dict
 
 
 def _name_of(cls: Any) -> str:
@@ -90,6 +102,7 @@ def _named(name: str) -> list[Any]:
     home = nested = sys.modules.get(module)
     for part in path.split("."):
         nested = getattr(nested, part, None)
-    values = {id(each): each for each in (nested, *getattr(home, "__dict__", {}).values())}.values()
-    kinds = (it for it in values if issubclass(type(it), type) or type(it).__name__ in _DEFINITIONS)
-    return [each for each in kinds if _name_of(each) == name]
+
+    values = {id(value): value for value in (nested, *getattr(home, "__dict__", {}).values())}.values()
+    definitions = (value for value in values if issubclass(type(value), type) or type(value).__name__ in _DEFINITIONS)
+    return [definition for definition in definitions if _name_of(definition) == name]

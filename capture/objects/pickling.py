@@ -105,13 +105,18 @@ class Findings:
             return repr(value).encode()
         if type(value) is ModuleType:
             return value.__name__.encode()
+
         if id(value) not in self._fingerprints:
             pickler = _Fingerprinter(self)
             self._fingerprints[id(value)] = value, pickler.digest(value)
             if not isinstance(value, _UNCHANGING) or isinstance(value, tuple):
-                inside = pickler.memo.copy()
-                found = ((name, each) for name, each in self.main.copy().items() if id(each) in inside)
-                self._inside[id(value)] = {name: each for name, each in found if not isinstance(each, _UNCHANGING)}
+                memo = pickler.memo.copy()
+                nested = (
+                    (name, nested_value) for name, nested_value in self.main.copy().items() if id(nested_value) in memo
+                )
+                self._inside[id(value)] = {
+                    name: nested_value for name, nested_value in nested if not isinstance(nested_value, _UNCHANGING)
+                }
         return self._fingerprints[id(value)][1]
 
     def globals_of(self, function: FunctionType, used: dict[str, Any]) -> tuple[dict[str, Any], dict[str, bytes]]:
@@ -120,47 +125,54 @@ class Findings:
         The result has the globals in `used`. It also has globals that are nested inside them, whose identity must be
         preserved, and globals that are named in a string, as in `frame.query("x > @LIMIT")`.
         """
-        found = dict(used) | {
+        variables = dict(used) | {
             name: self.main[name] for name in _names_in_classes(function.__code__) if name in self.main
         }
-        for name in names_in_strings(function.__code__) | _names_in_queries(function, found):
+        for name in names_in_strings(function.__code__) | _names_in_queries(function, variables):
             with suppress(Exception):  # the word may not name a picklable global
                 self.fingerprint(self.main[name])
-                found[name] = self.main[name]
-        found |= self._looked_up(function.__code__)
-        self.reseeded.update(id(it) for it in found.values() if self.reseeds(it))
+                variables[name] = self.main[name]
+        variables |= self._looked_up(function.__code__)
+
+        self.reseeded.update(id(variable) for variable in variables.values() if self.reseeds(variable))
         bases = [*self.main.values()]
-        found = {name: self.imported(as_view(value, bases)) for name, value in found.items()}
-        for name, value in [*found.items()]:
+        variables = {name: self.imported(as_view(value, bases)) for name, value in variables.items()}
+        for name, value in [*variables.items()]:
             try:
                 self.fingerprint(value)
             except Exception as error:  # pickling runs user code, which can raise anything
                 remedy = f"move {name} into a module that the script imports, or create it in an initializer"
                 raise pickle.PicklingError(f"{function.__name__} uses the global {name}: {error}; {remedy}") from error
-            found |= {name: self.imported(each) for name, each in self._inside.get(id(value), {}).items()}
-        fingerprints = {name: self.fingerprint(value) for name, value in found.items()}
-        fresh = {name: _reseed_on_load(it) for name, it in found.items() if self.reseeds(it)}
-        self._sent.update(found)
-        return found | fresh, fingerprints
+            variables |= {
+                name: self.imported(nested_value) for name, nested_value in self._inside.get(id(value), {}).items()
+            }
+
+        fingerprints = {name: self.fingerprint(value) for name, value in variables.items()}
+        reseeded = {name: _reseed_on_load(variable) for name, variable in variables.items() if self.reseeds(variable)}
+        self._sent.update(variables)
+        return variables | reseeded, fingerprints
 
     def collect_hinted(self) -> list[Reduced]:
         """Return stand-ins that set the globals which string annotations name, if the call may evaluate them."""
-        found = list[Reduced]()
+        stand_ins = list[Reduced]()
         names = self._list_hinted() - self._sent
         if not names or not self.evaluates_hints():
-            return found
+            return stand_ins
+
         while names:
             self._sent.add(name := min(names))
             # The call may never evaluate this annotation. If it does, the worker raises a NameError.
             if (trial := try_dump(self.main[name], self.sends_state)) is not None:
                 value = self.imported(self.main[name])
-                found.append(Reduced(unpickling.keep, (name, self.fingerprint(value), value)))
+                stand_ins.append(Reduced(unpickling.keep, (name, self.fingerprint(value), value)))
                 names |= trial._list_hinted()
             names -= self._sent
-        return found
+        return stand_ins
 
     def _list_hinted(self) -> set[str]:
-        return {name for it in self.roots.values() if issubclass(type(it), type) for name in find_hinted_globals(it)}
+        return {
+            name for root in self.roots.values() if issubclass(type(root), type) for name in find_hinted_globals(root)
+        }
 
     def reseeds(self, value: Any) -> bool:
         """Return whether each worker gives this global a seed of its own."""
@@ -168,44 +180,46 @@ class Findings:
 
     def _looked_up(self, code: CodeType) -> dict[str, Any]:
         """Return the script's definitions and constants if a function may look them up by a computed name."""
-        names = {name for each in codes_in(code) for name in each.co_names}
+        names = {name for inner_code in codes_in(code) for name in inner_code.co_names}
         if not self.sends_state or self._is_trying or not ("globals" in names or {"modules", "__name__"} <= names):
             return {}
-        found = {}
+
+        variables = {}
         trial = Findings(sends_state=True)
         trial._is_trying = True
         for name, value in self.main.copy().items():
             if not name.startswith("_") and not has_identity(value) and not isinstance(value, ModuleType):
                 with suppress(Exception):  # Another function may use a global that cannot be pickled.
                     dump(value, trial)
-                    found[name] = value
-        return found
+                    variables[name] = value
+        return variables
 
     def imported(self, value: Any) -> Any:
         """Return a stand-in that unpickles as the worker's own object if the script has imported `value`.
 
         Otherwise return `value`. Without `sends_state`, the worker uses a copy if its own object differs.
         """
-        if not has_identity(value) or (home := home_of(value)) is None:
+        if not has_identity(value) or (home_key := home_of(value)) is None:
             return value
+
         if id(value) not in self._imported:
             digest = None
-            if not self.sends_state and home[0] != "sys":
+            if not self.sends_state and home_key[0] != "sys":
                 with suppress(Exception):  # An object that cannot be pickled can only be the worker's own.
-                    digest = digest_of_imported(home, self.fingerprint(value), value)
+                    digest = digest_of_imported(home_key, self.fingerprint(value), value)
             if digest is None:
-                self.roots[home] = home
-            arguments = (None if digest is None else value), home, digest, version_of_part(home, value)
+                self.roots[home_key] = home_key
+            arguments = (None if digest is None else value), home_key, digest, version_of_part(home_key, value)
             self._imported[id(value)] = Reduced(operator.call, (_IMPORTED, arguments))
         return self._imported[id(value)]
 
 
-def as_view(value: Any, others: Iterable[Any]) -> Any:
+def as_view(value: Any, candidates: Iterable[Any]) -> Any:
     """Return a stand-in that unpickles as a view if `value` is a NumPy view of one of the other values."""
     numpy = sys.modules.get("numpy")
     if numpy is None or type(value) is not numpy.ndarray or value.base is None:
         return value
-    if not any(value.base is each for each in others):
+    if not any(value.base is candidate for candidate in candidates):
         return value
     if type(base := value.base) is not numpy.ndarray or base.dtype.hasobject or not base.flags.c_contiguous:
         return value
@@ -231,6 +245,7 @@ def _imported_task(function: Any, findings: Findings) -> tuple[Any, ...] | None:
     home = attributes_of(sys.modules.get(module))
     if home is findings.main or not is_task(home.get(name)) or getattr(home[name], "function", None) is not function:
         return None
+
     if not (findings.sends_state and is_importable(module)):
         if not findings.imports_tasks:
             return None
@@ -238,6 +253,7 @@ def _imported_task(function: Any, findings: Findings) -> tuple[Any, ...] | None:
             f"the task {module}.{name} cannot be pickled with its globals, so workers import it, and it does not see "
             f"changes that this program has made to {module}: pass such values as arguments, or use an initializer"
         )
+
     findings.modules.add(module)
     return pkgutil.resolve_name, (f"{module}:{name}.function",)
 
@@ -251,8 +267,9 @@ def _dump_function(function: Any, findings: Findings) -> Pickled:
     if isinstance(function, functools.partial):
         inner = function.func
         bound = [*function.args, *function.keywords.values()]
+
     findings.given = [*map(id, bound)]
-    before = findings.writes_mapped
+    wrote_mapped = findings.writes_mapped
     findings.is_of_globals = True
     findings.writes_mapped |= isinstance(inner, FunctionType) and not any(map(_is_mapped, bound))
     try:
@@ -261,7 +278,7 @@ def _dump_function(function: Any, findings: Findings) -> Pickled:
             function = Reduced(unpickling.keep, (name, findings.fingerprint(function), function))
         return _dump_with_hints(function, findings)
     finally:
-        findings.writes_mapped = before
+        findings.writes_mapped = wrote_mapped
         findings.is_of_globals = False
 
 
@@ -322,7 +339,11 @@ def dump_result(value: object) -> list[Any]:
     """
     pieces: list[Any] = []
     _ResultPickler(_Writer(pieces.append)).dump(value)
-    return pieces if len(pieces) == 1 else [it.raw() if type(it) is pickle.PickleBuffer else it for it in pieces]
+    return (
+        pieces
+        if len(pieces) == 1
+        else [piece.raw() if type(piece) is pickle.PickleBuffer else piece for piece in pieces]
+    )
 
 
 class _TooLong(Exception):
@@ -383,6 +404,7 @@ class _Pickler(reducers.Pickler):
                 return pkgutil.resolve_name, (name,)
             if findings.sends_state and (imported := findings.imported(obj)) is not obj:
                 return imported.__reduce__()
+
         if issubclass(kind, type | ModuleType):
             findings.roots[id(obj)] = obj
         elif issubclass(kind, BaseHandle):
@@ -393,6 +415,7 @@ class _Pickler(reducers.Pickler):
             findings.copies_generator |= not (findings.is_of_arguments and has_chosen_seed(obj))
         elif kind.__name__ == "CPUDispatcher":  # Numba pickles the function itself.
             findings.roots[id(obj.py_func.__code__)] = obj.py_func
+
         if kind is FunctionType:
             return self._function(obj)
         if kind is CodeType:
@@ -431,11 +454,11 @@ class _Pickler(reducers.Pickler):
         return self._of_script(function, reduced)
 
     def _of_script(self, function: FunctionType, reduced: tuple[Any, ...]) -> tuple[Any, ...]:
-        make, (code, base, *rest), (attributes, slots), _, _, set_state = reduced
+        make, (code, base, *other_arguments), (attributes, slots), _, _, set_state = reduced
         used, fingerprints = self._findings.globals_of(function, slots["__globals__"])
         defaults = function.__defaults__ and (*map(self._findings.imported, function.__defaults__),)
         state = set_state, (attributes, {**slots, "__globals__": base, "__defaults__": defaults}), used, fingerprints
-        return make, (code, _GLOBALS, *rest), state, None, None, unpickling.set_function
+        return make, (code, _GLOBALS, *other_arguments), state, None, None, unpickling.set_function
 
     def _class(self, cls: type) -> Any:
         reduced = super().reducer_override(cls)
@@ -444,14 +467,24 @@ class _Pickler(reducers.Pickler):
         if reduced is NotImplemented or len(reduced) < 6:
             return reduced
         make, arguments, state, _, _, set_state = reduced
+
         if issubclass(cls, Enum):  # cloudpickle drops the attributes that `__init__` has given the members.
             members = cls.__members__.values()
-            own = {each: {name: it for name, it in vars(each).items() if name[-1] != "_"} for each in members}
-            updates = [Reduced(dict.update, (Reduced(vars, (each,)), found)) for each, found in own.items() if found]
+            member_attributes = {
+                member: {name: value for name, value in vars(member).items() if name[-1] != "_"} for member in members
+            }
+            updates = [
+                Reduced(dict.update, (Reduced(vars, (member,)), attributes))
+                for member, attributes in member_attributes.items()
+                if attributes
+            ]
             state[0].update({"__penstock_members__": updates} if updates else {})
         elif _is_registered(cls):
             # `__init_subclass__` runs before the attributes are set, and often registers the class under one of them.
-            arguments[3].update({name: it for name, it in state[0].items() if type(it) in ATOMS and name[0] != "_"})
+            arguments[3].update(
+                {name: value for name, value in state[0].items() if type(value) in ATOMS and name[0] != "_"}
+            )
+
         key = unpickling.key_of(cls)
         state = set_state, state, key, self._findings.fingerprint(cls)
         return unpickling.make_class, (key, make, arguments), state, None, None, unpickling.set_class
@@ -474,15 +507,16 @@ class _Splitter(_Pickler):
 
     def pickled(self, value: object) -> Pickled:
         self._tried[id(value)] = value, None
-        found = super().pickled(value)
+        result = super().pickled(value)
         self._add_memo(self)
-        return found
+        return result
 
     def persistent_id(self, obj: Any) -> int | None:
         kind = type(obj)
         is_long = len(obj) >= LONG if kind in _CONTAINERS else kind in (bytes, str) and len(obj) >= LARGE_BYTES
         if not is_long and id(obj) not in self._apart:
             return None
+
         if id(obj) not in self._tried and len(self._tried) < TRIES_MAX:
             pickler = _Pickler(self._findings, io.BytesIO())
             part = pickler.pickled(obj)
@@ -541,7 +575,7 @@ class _ResultPickler(reducers.Pickler):
         return _as_writable(obj) or super().reducer_override(obj)
 
     def _definition(self, obj: Any) -> Any:
-        keys = [key for key, each in unpickling.received_definitions().items() if each is obj]
+        keys = [key for key, definition in unpickling.received_definitions().items() if definition is obj]
         return (definitions.definition_of, (keys[0],)) if keys else super()._definition(obj)
 
 
@@ -556,8 +590,8 @@ def with_own_globals(function: FunctionType) -> tuple[Any, ...]:
 
 def _is_registered(cls: type) -> bool:
     """Return whether a class inherits an `__init_subclass__` that the user has written."""
-    bases = (each for each in cls.__mro__[1:] if "__init_subclass__" in vars(each))
-    return any(each.__module__ == "__main__" or is_importable(each.__module__) for each in bases)
+    bases = (base for base in cls.__mro__[1:] if "__init_subclass__" in vars(base))
+    return any(base.__module__ == "__main__" or is_importable(base.__module__) for base in bases)
 
 
 def _is_beside_task(function: FunctionType) -> bool:
@@ -578,9 +612,9 @@ def _names_in_queries(function: FunctionType, used: dict[str, Any]) -> set[str]:
     """Return the variables that a function's queries refer to, for queries in its globals, defaults and closure."""
     if not any(LOOK_UPS.intersection(code.co_names) for code in codes_in(function.__code__)):
         return set()
-    found = [*used.values(), function.__defaults__, function.__kwdefaults__, *_contents(function.__closure__)]
-    containers = (each.values() if type(each) is dict else each for each in found if type(each) in _CONTAINERS)
-    return referenced(found).union(*map(referenced, containers))
+    values = [*used.values(), function.__defaults__, function.__kwdefaults__, *_contents(function.__closure__)]
+    containers = (value.values() if type(value) is dict else value for value in values if type(value) in _CONTAINERS)
+    return referenced(values).union(*map(referenced, containers))
 
 
 def _contents(cells: tuple[CellType, ...] | None) -> Iterator[object]:
@@ -603,9 +637,14 @@ def _marshalled(code: CodeType, filename: str) -> bytes:
 @functools.lru_cache(maxsize=1_000)
 def _names_in_classes(code: CodeType) -> frozenset[str]:
     """Return the names that class bodies inside a function read. cloudpickle does not send them as globals."""
-    inner = (each for each in codes_in(code) if each is not code and "__qualname__" in each.co_names)
-    instructions = [each for body in inner for each in dis.get_instructions(body)]
-    loaded, stored = ({it.argval for it in instructions if it.opname == name} for name in ("LOAD_NAME", "STORE_NAME"))
+    inner = (
+        inner_code for inner_code in codes_in(code) if inner_code is not code and "__qualname__" in inner_code.co_names
+    )
+    instructions = [instruction for body in inner for instruction in dis.get_instructions(body)]
+    loaded, stored = (
+        {instruction.argval for instruction in instructions if instruction.opname == name}
+        for name in ("LOAD_NAME", "STORE_NAME")
+    )
     return frozenset(name for name in loaded - stored if not name.startswith("__"))
 
 
@@ -629,23 +668,25 @@ def _is_mapped(value: object) -> bool:
 def _mapped(array: Any, findings: Findings) -> tuple[Any, ...]:
     """Pickle a `numpy.memmap` as a position in its file, plus its contents for pools that cannot see the file."""
     numpy = sys.modules["numpy"]
-    whole = array
-    while isinstance(whole.base, numpy.memmap):
-        whole = whole.base
-    plain = array.view(numpy.ndarray)
+    base_array = array
+    while isinstance(base_array.base, numpy.memmap):
+        base_array = base_array.base
+
+    view = array.view(numpy.ndarray)
     if array.filename is None or array.mode == "c" or not array.size or not os.path.isfile(array.filename):
-        return numpy.asarray, (plain,)
+        return numpy.asarray, (view,)
     is_shared = findings.writes_mapped and array.flags.writeable
     if array.flags.writeable and not is_shared and array.nbytes <= MAPPED_BYTES_MAX:
-        return numpy.asarray, (plain,)  # send a copy of the array, since the file may change before the call runs
-    start = whole.offset + array.ctypes.data - whole.ctypes.data
+        return numpy.asarray, (view,)  # send a copy of the array, since the file may change before the call runs
+
+    start = base_array.offset + array.ctypes.data - base_array.ctypes.data
     path = os.fspath(array.filename)
     # A pool before 0.7.0 lacks `own_inode`. It calls `{}.get` instead, which returns the inode unchanged.
     check = Reduced(getattr, (Reduced(import_module, (stored_name(unpickling.__name__),)), "own_inode", {}.get))
     inode = Reduced(operator.call, (check, (path, identify_disk(path)), os.stat(path).st_ino))
-    place = path, inode, start, array.dtype, array.shape, array.strides
-    contents = plain if findings.sends_mapped and array.nbytes <= MAPPED_BYTES_MAX else None
-    return unpickling.mapped, (*place, is_shared, contents)
+    location = path, inode, start, array.dtype, array.shape, array.strides
+    contents = view if findings.sends_mapped and array.nbytes <= MAPPED_BYTES_MAX else None
+    return unpickling.mapped, (*location, is_shared, contents)
 
 
 keep_stored_names(__name__)

@@ -54,15 +54,21 @@ class PortablePickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle
 
     def _dynamic_function_reduce(self, function: FunctionType) -> Any:
         if LAZY:
-            for name in [it for code in codes_in(function.__code__) for it in code.co_names]:
+            for name in [global_name for code in codes_in(function.__code__) for global_name in code.co_names]:
                 resolved(function.__globals__, name)
+
         reduced = super()._dynamic_function_reduce(function)
         if LAZY:  # An import that fails matters only if the call uses it.
             slots = reduced[2][1]
-            slots["__globals__"] = {name: it for name, it in slots["__globals__"].items() if type(it) is not LAZY}
+            slots["__globals__"] = {
+                name: value for name, value in slots["__globals__"].items() if type(value) is not LAZY
+            }
+
         # cloudpickle would import `penstock.protocol` for any function that has the words "penstock" and "protocol".
-        if guessed := reduced[2][1]["_cloudpickle_submodules"]:
-            guessed[:] = [it for it in guessed if not is_in_new_package(stored_name(getattr(it, "__name__", "")))]
+        if submodules := reduced[2][1]["_cloudpickle_submodules"]:
+            submodules[:] = [
+                module for module in submodules if not is_in_new_package(stored_name(getattr(module, "__name__", "")))
+            ]
         return reduced
 
 
@@ -103,11 +109,14 @@ class Pickler(PortablePickler):
             make = functools.partial(obj.__class__, repr=repr(obj))
             return definitions.define, (definitions.key_of(obj), make, obj.__name__)
         if type(obj) is ALIAS:
-            self._places = self._places | {id(each): (obj, at) for at, each in enumerate(obj.__type_params__)}
+            self._places = self._places | {
+                id(parameter): (obj, index) for index, parameter in enumerate(obj.__type_params__)
+            }
             return _statement(obj, *definitions.alias_source(obj), definitions.run_statement)
         if id(obj) in self._places:
             alias, position = self._places[id(obj)]
             return operator.getitem, (Reduced(getattr, (alias, "__type_params__")), position)
+
         values: list[Any] = []
         source = definitions.parameter_source(obj, values)
         if obj.__module__ == "typing" and any(map(_must_be_lazy, values)):
@@ -118,6 +127,7 @@ class Pickler(PortablePickler):
         reduced = super().reducer_override(cls)
         if reduced is NotImplemented or len(reduced) < 6:
             return reduced
+
         body = reduced[1][3]
         attributes = reduced[2][0]
         complete_class(cls, body, attributes)
@@ -136,6 +146,7 @@ class Pickler(PortablePickler):
             reduced = super().reducer_override(_with_forward_references(function))
         if reduced is NotImplemented:
             return reduced
+
         if definitions.is_dispatcher(function):
             state = definitions.dispatcher_state(function)
             return functools.singledispatch, (function.__wrapped__,), state, None, None, definitions.set_dispatcher
@@ -147,9 +158,9 @@ class Pickler(PortablePickler):
 def _statement(obj: Any, source: str, values: list[Any], run: Callable[..., Any]) -> tuple[Any, ...]:
     """Pickle a definition first and its lazy values afterwards, because they may refer to the definition."""
     key = definitions.key_of(obj)
-    later = Reduced(definitions.define, (f"values of {key}", list))
-    arguments = key, run, source, obj.__module__, later
-    return definitions.define, arguments, (later, values), None, None, definitions.set_values
+    lazy_values = Reduced(definitions.define, (f"values of {key}", list))
+    arguments = key, run, source, obj.__module__, lazy_values
+    return definitions.define, arguments, (lazy_values, values), None, None, definitions.set_values
 
 
 def _parameter(parameter: Any) -> tuple[Any, ...]:
@@ -158,11 +169,12 @@ def _parameter(parameter: Any) -> tuple[Any, ...]:
     options = {name: value for name in names if (value := getattr(parameter, f"__{name}__", None))}
     if hasattr(parameter, "has_default") and parameter.has_default():
         options["default"] = parameter.__default__
+
     arguments = parameter.__name__, *getattr(parameter, "__constraints__", ())
-    made = Reduced(functools.partial(parameter.__class__, **options), arguments)
+    stand_in = Reduced(functools.partial(parameter.__class__, **options), arguments)
     registry = cloudpickle.cloudpickle
     state = None, {"__module__": parameter.__module__}
-    return registry._lookup_class_or_track, (registry._get_or_create_tracker_id(parameter), made), state
+    return registry._lookup_class_or_track, (registry._get_or_create_tracker_id(parameter), stand_in), state
 
 
 def _must_be_lazy(value: Any) -> bool:

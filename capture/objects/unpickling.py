@@ -62,20 +62,20 @@ _classes: weakref.WeakValueDictionary[str, type] = weakref.WeakValueDictionary()
 _received: weakref.WeakKeyDictionary[type, tuple[str, weakref.ref[Namespace], bytes]] = weakref.WeakKeyDictionary()
 
 
-def load(packed: Sequence[Any], namespace: Namespace, fetch: Fetch, given: Any = None) -> Any:
+def load(packed: Sequence[Any], namespace: Namespace, fetch: Fetch, persistent_objects: Any = None) -> Any:
     """Load a pickle that is packed as [data, buffers, parts].
 
     The data and each buffer are either bytes or the hash of a stored value, which `fetch` reads. The parts are the
-    separate pickles of large containers. Without parts, `given` may map the pickle's persistent ids to objects.
+    separate pickles of large containers. Without parts, `persistent_objects` may map persistent ids to objects.
     """
     data, buffers, parts = packed
     token = _current.set(namespace)
     try:
-        views = [fetch(each) if isinstance(each, str) else bytearray(each) for each in buffers]
+        views = [fetch(buffer) if isinstance(buffer, str) else bytearray(buffer) for buffer in buffers]
         data = fetch(data) if isinstance(data, str) else data
-        if not parts and given is None:
+        if not parts and persistent_objects is None:
             return pickle.loads(data, buffers=views)
-        return _Joiner(data, views, [load(part, namespace, fetch) for part in parts] or given).load()
+        return _Joiner(data, views, [load(part, namespace, fetch) for part in parts] or persistent_objects).load()
     finally:
         _current.reset(token)
 
@@ -103,7 +103,7 @@ def current_definitions() -> dict[str, Any]:
 
 
 def received_definitions() -> dict[str, Any]:
-    return {key: each for namespace in [*_namespaces] for key, each in namespace.definitions.copy().items()}
+    return {key: definition for namespace in [*_namespaces] for key, definition in namespace.definitions.copy().items()}
 
 
 def keep(name: str, fingerprint: bytes, value: Any) -> Any:
@@ -113,35 +113,45 @@ def keep(name: str, fingerprint: bytes, value: Any) -> Any:
     an earlier call has stored in the global.
     """
     namespace = _current.get()
-    known = vars(namespace.module)
+    variables = vars(namespace.module)
     is_changed = namespace.fingerprints.get(name, fingerprint) != fingerprint and name not in namespace.initialized
-    if name not in known or is_changed:
-        known[name] = value
+    if name not in variables or is_changed:
+        variables[name] = value
     namespace.fingerprints[name] = fingerprint
-    return known[name]
+    return variables[name]
 
 
 def set_function(function: FunctionType, state: tuple[Any, Any, Mapping[str, Any], Mapping[str, bytes]]) -> None:
     """Restore a pickled function's attributes, and add the globals that it uses to the worker's copy of `__main__`."""
-    set_state, own, used, fingerprints = state
+    set_state, function_state, used, fingerprints = state
     # Keep the worker's `__file__`, because the script may have another path here than in the submitting program.
     script = function.__globals__.get("__file__")
-    set_state(function, own)
+    set_state(function, function_state)
     if script is not None:
         function.__globals__["__file__"] = script
-    present = {name: keep(name, fingerprints[name], value) for name, value in used.items()}
-    if all(map(is_, present.values(), used.values())):
+
+    worker_values = {name: keep(name, fingerprints[name], value) for name, value in used.items()}
+    if all(map(is_, worker_values.values(), used.values())):
         return
+
     # An initializer that assigns to a global leaves the other references to the old value as they are.
-    own_copies = (it for it in present.keys() - _current.get().initialized if type(present[it]) is type(used[it]))
-    kept = replacements_for((used[name], present[name]) for name in own_copies)
-    if not kept:
+    copied_names = (
+        name
+        for name in worker_values.keys() - _current.get().initialized
+        if type(worker_values[name]) is type(used[name])
+    )
+    replacements = replacements_for((used[name], worker_values[name]) for name in copied_names)
+    if not replacements:
         return
+
     # The worker has kept its own object for some globals, but default arguments and other globals may refer to the copy
     # that was just unpickled. Point them to the worker's object.
     if function.__defaults__:
-        function.__defaults__ = tuple(kept.get(id(value), value) for value in function.__defaults__)
-    replace_inside([function.__kwdefaults__, *(value for name, value in used.items() if present[name] is value)], kept)
+        function.__defaults__ = tuple(replacements.get(id(value), value) for value in function.__defaults__)
+    replace_inside(
+        [function.__kwdefaults__, *(value for name, value in used.items() if worker_values[name] is value)],
+        replacements,
+    )
 
 
 def make_function(code: CodeType, module: str, cells: int) -> FunctionType:
@@ -205,15 +215,17 @@ def make_class(key: str, make: Callable[..., type], arguments: tuple[Any, ...]) 
 
 def set_class(cls: type, state: tuple[Any, Any, str, bytes]) -> None:
     """Restore a pickled class's attributes, unless they are unchanged."""
-    set_state, own, key, fingerprint = state
+    set_state, class_state, key, fingerprint = state
     namespace = _current.get()
     if _keys.get(cls) == key:  # this process sent the class itself, as under `penstock.testing`
         return
+
     received = key, weakref.ref(namespace), fingerprint
     if _received.get(cls) != received:
-        set_state(cls, own)
+        set_state(cls, class_state)
         _received[cls] = received
         _classes[key] = cls
+
     # `pickle` looks up classes by name in `__main__`, so add the class there.
     if cls.__module__ == "__main__" and cls.__qualname__ not in vars(namespace.module):
         vars(namespace.module)[cls.__qualname__] = cls
@@ -253,12 +265,12 @@ def sentinel(number: int) -> object:
     return _current.get().sentinels.setdefault(number, object())
 
 
-def own_inode(place: tuple[str, Sequence[Any]], inode: int) -> int:
-    """Return the inode of the program's file, or -1 if its path leads to another disk here. `place` has both."""
+def own_inode(location: tuple[str, Sequence[Any]], inode: int) -> int:
+    """Return the inode of the program's file, or -1 if its path leads to another disk here. `location` has both."""
     from ...common.system.file_system import is_same_disk
 
     try:
-        return inode if is_same_disk(*place) else -1
+        return inode if is_same_disk(*location) else -1
     except OSError:
         return -1
 
@@ -279,6 +291,7 @@ def mapped(
             array = numpy.ndarray.__new__(numpy.memmap, shape, dtype, memory, start, strides)
             vars(array).update(_mmap=memory, filename=path, offset=start, mode="r+" if is_shared else "c")
             return array
+
     if contents is None:
         raise InvalidArgument(
             f"the call has a numpy.memmap of {path}, and the pool on {socket.gethostname()} does not see that file",

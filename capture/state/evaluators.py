@@ -31,10 +31,10 @@ class EvaluatorSearch:
 
     def _look_up(self, code: list[Any], roots: Mapping[object, Any]) -> bool:
         # Two methods of one object have the same roots, and differ only in their first code.
-        first = code[0].__code__ if type(code[0]) is FunctionType else None
-        if (marks := frozenset([*roots, first])) not in self._known:
-            self._known[marks] = _search(code), [*roots.values()]
-        return self._known[marks][0]
+        first_code = code[0].__code__ if type(code[0]) is FunctionType else None
+        if (cache_key := frozenset([*roots, first_code])) not in self._known:
+            self._known[cache_key] = _search(code), [*roots.values()]
+        return self._known[cache_key][0]
 
 
 def _search(code: list[Any]) -> bool:
@@ -61,7 +61,7 @@ class _CallReach(Reach):
     def _add_attributes(self) -> bool:
         for name, value in chain.from_iterable(vars(cls).items() for cls in self._classes):
             if name in self.names or name.startswith("__"):
-                self._waiting += [it for it in _list_code(value) if id(it) not in self._seen]
+                self._waiting += [code for code in _list_code(value) if id(code) not in self._seen]
         return super()._add_attributes()
 
 

@@ -52,28 +52,36 @@ def changes() -> Iterator[Change]:
     """Yield the changes in the order in which a worker repeats them."""
     for key, call in setter_calls():
         if _is_repeated(key) and "seed" not in key[-1]:
-            number = call.node.lineno if call.is_certain else 0
-            text = f"the call of {ast.unparse(call.node.func)}" + (f" in line {number}" if number else "")
+            line_number = call.node.lineno if call.is_certain else 0
+            text = f"the call of {ast.unparse(call.node.func)}" + (f" in line {line_number}" if line_number else "")
             yield Change(CALL, text, key, arguments_of(call) or MISSING)
         elif is_own_module(key[0]) and type(function := value_at(key)) is FunctionType:
             yield from _setters_in(function)
+
     for key in assigned_keys():
         name = ".".join(key).replace(".()", "()").replace(".[", "[").removeprefix("__main__.")
         if key[0] == "__main__":
             warn_once(f"workers fill their own caches, so they do not see the change to {name}: use a global instead")
         elif _is_repeated(key) and (CALLED not in key or value_at(key) is not MISSING):
             yield Change(VALUE, name, key, value_at(key))
+
     for name, value in current_settings():
         yield Change(SETTING, name, (SETTINGS[name].module,), value)
 
 
 def _setters_in(function: FunctionType) -> Iterator[Change]:
     """Yield the setters of libraries that one of the user's own setters calls. Their arguments are unknown."""
-    for first, *rest in sorted(uses_of(function.__code__).dotted):
-        if type(module := function.__globals__.get(first)) is ModuleType and rest and SETTER.fullmatch(rest[-1]):
-            key = (module.__name__, *rest)
+    for global_name, *attributes in sorted(uses_of(function.__code__).dotted):
+        if (
+            type(module := function.__globals__.get(global_name)) is ModuleType
+            and attributes
+            and SETTER.fullmatch(attributes[-1])
+        ):
+            key = (module.__name__, *attributes)
             if not is_own_module(key[0]) and not is_covered(key) and not _MAY_COMPUTE.fullmatch(key[-1]):
-                yield Change(CALL, f"the call of {first}.{'.'.join(rest)} in {function.__name__}", key, MISSING)
+                yield Change(
+                    CALL, f"the call of {global_name}.{'.'.join(attributes)} in {function.__name__}", key, MISSING
+                )
 
 
 def _is_repeated(key: Key) -> bool:
@@ -88,5 +96,5 @@ def _is_repeated(key: Key) -> bool:
 def is_covered(key: Key) -> bool:
     """Return whether a key of a library is covered by the settings, or must stay as it is in a worker."""
     package = key[0].partition(".")[0]
-    has_setting = package == "seaborn" or any(package == each.module for each in SETTINGS.values())
+    has_setting = package == "seaborn" or any(package == setting.module for setting in SETTINGS.values())
     return package in NOT_REPEATED or (has_setting and not COVERED.isdisjoint(key[1:]))

@@ -17,28 +17,33 @@ Logger = tuple[str, str, int, bool, list[Any], list[Any]]  # the name, library, 
 # The names of the levels, the loggers, whether warnings are logged, and the factory of records.
 Configuration = tuple[dict[str, int], list[Logger], bool, Any]
 
-_taken: dict[str, bytes] = {}  # in a worker, the digest of each logger's configuration that it has last taken
+_taken: dict[str, bytes] = {}  # in a worker, the digest of the configuration last applied to each logger
 _own: dict[str, bool] = {}  # the loggers that an MPI rank has configured itself, and whether that needs a warning
 
 
 def configuration(module: object) -> Configuration:
     """Describe the loggers that differ from a new logger. A library adds its own handlers when it is imported."""
-    found = []
+    loggers = []
     for name, logger in [("", logging.root), *logging.root.manager.loggerDict.copy().items()]:
         package = name.partition(".")[0]
         if isinstance(logger, logging.Logger) and package != "penstock":
             is_users = package == "__main__" or package not in sys.modules or is_own_module(package)
-            described = [(_target(it), it.level, it.formatter, [*it.filters]) for it in logger.handlers if is_users]
-            handlers = [each for each in described if each[0] is not None]
+            descriptions = [
+                (_target(handler), handler.level, handler.formatter, [*handler.filters])
+                for handler in logger.handlers
+                if is_users
+            ]
+            handlers = [description for description in descriptions if description[0] is not None]
             filters = [*logger.filters] if is_users else []
             if handlers or filters or logger.level != (0 if name else logging.WARNING):
-                found.append(
+                loggers.append(
                     (name, "logging" if is_users else package, logger.level, logger.propagate, handlers, filters)
                 )
+
     captures = getattr(warnings.showwarning, "__module__", "") == "logging"
     factory = logging.getLogRecordFactory()
     is_users = (home := getattr(factory, "__module__", "")) == "__main__" or is_own_module(home)
-    return logging.getLevelNamesMapping(), found, captures, factory if is_users else None
+    return logging.getLevelNamesMapping(), loggers, captures, factory if is_users else None
 
 
 def keep_own(warns: bool) -> None:
@@ -53,30 +58,40 @@ def configure(module: object, found: Configuration) -> None:
         logging.addLevelName(found[0][name], name)
     logging.captureWarnings(found[2])
     logging.setLogRecordFactory(found[3] or logging.getLogRecordFactory())
-    for each in found[1]:  # A library may have to create its logger itself, with a class of its own.
-        if _taken.get(each[0]) != (digest := Contents((), each, {}).result):  # Calls may have changed the others.
-            _taken[each[0]] = digest
-            if each[0] not in _own:
-                when_imported(each[1], partial(_configure_logger, each[0], *each[2:]))
-            elif _own[each[0]]:
-                name = each[0] or "root"
+
+    for entry in found[1]:  # A library may have to create its logger itself, with a class of its own.
+        if _taken.get(entry[0]) != (digest := Contents((), entry, {}).result):  # Calls may have changed the others.
+            _taken[entry[0]] = digest
+            if entry[0] not in _own:
+                when_imported(entry[1], partial(_configure_logger, entry[0], *entry[2:]))
+            elif _own[entry[0]]:
+                name = entry[0] or "root"
                 sys.stderr.write(f"penstock: an MPI rank configures the logger {name} itself, without the script\n")
 
 
-def _configure_logger(name: str, level: int, propagates: bool, handlers: list[Any], own_filters: list[Any]) -> None:
+def _configure_logger(name: str, level: int, propagates: bool, handlers: list[Any], logger_filters: list[Any]) -> None:
     logger = logging.getLogger(name)
-    logger.filters = own_filters or logger.filters
+    logger.filters = logger_filters or logger.filters
     logger.setLevel(level)
-    handlers = [each for each in handlers if type(each[0]) is str or os.path.isdir(os.path.dirname(each[0][0]))]
+
+    handlers = [
+        description
+        for description in handlers
+        if type(description[0]) is str or os.path.isdir(os.path.dirname(description[0][0]))
+    ]
     if handlers:
-        logger.propagate, logger.handlers = propagates, [it for it in logger.handlers if _target(it) is None]
-    for target, own_level, formatter, filters in handlers:
+        logger.propagate, logger.handlers = (
+            propagates,
+            [existing for existing in logger.handlers if _target(existing) is None],
+        )
+
+    for target, handler_level, formatter, filters in handlers:
         handler: logging.Handler
         if type(target) is str:
             handler = logging.StreamHandler(getattr(sys, target))
         else:  # Only the program may empty or rotate the file.
             handler = logging.FileHandler(target[0], encoding=target[1], delay=True)
-        handler.level = own_level
+        handler.level = handler_level
         handler.formatter = formatter
         handler.filters = filters
         logger.addHandler(handler)

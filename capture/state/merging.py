@@ -31,40 +31,41 @@ class Filler:
     """Replaces the gaps in a copy with the objects at the same places in the worker's own value.
 
     With `is_replaced`, the program has put another value there, so only substitutes will do. With `is_seeded`, that
-    holds for generators of random numbers. `whole` has the ids of the worker's objects to which the copy refers.
+    holds for generators of random numbers. `shared_ids` has the ids of the worker's objects to which the copy refers.
     """
 
-    def __init__(self, whole: set[int], is_replaced: bool, is_seeded: bool) -> None:
-        self._seen = whole
+    def __init__(self, shared_ids: set[int], is_replaced: bool, is_seeded: bool) -> None:
+        self._seen = shared_ids
         self._is_replaced = is_replaced
         self._is_seeded = is_seeded
 
-    def fill(self, own: Any, copy: Any) -> Any:
+    def fill(self, local: Any, copy: Any) -> Any:
         if type(copy) is Gap:
-            return self._filling(own, copy)
+            return self._filling(local, copy)
         if type(copy) is tuple:
-            theirs = own if type(own) is tuple and len(own) == len(copy) else [MISSING] * len(copy)
-            return tuple(map(self.fill, theirs, copy))
+            local_items = local if type(local) is tuple and len(local) == len(copy) else [MISSING] * len(copy)
+            return tuple(map(self.fill, local_items, copy))
+
         if id(copy) not in self._seen and not isinstance(copy, type | ModuleType | str | int | float):
             self._seen.add(id(copy))
-            parts = _parts(own) if type(own).__qualname__ == type(copy).__qualname__ else {}
-            for place, (value, replace) in _parts(copy).items():
-                if (filled := self.fill(parts.get(place, [MISSING])[0], value)) is not value:
+            local_parts = _parts(local) if type(local).__qualname__ == type(copy).__qualname__ else {}
+            for position, (value, replace) in _parts(copy).items():
+                if (filled := self.fill(local_parts.get(position, [MISSING])[0], value)) is not value:
                     replace(filled)
         return copy
 
-    def _filling(self, own: Any, gap: Gap) -> Any:
+    def _filling(self, local: Any, gap: Gap) -> Any:
         if gap.filling is MISSING:
-            fits = type(own).__qualname__ == gap.kind and not self._is_replaced
-            if fits and not (self._is_seeded and is_generator(own)):
-                gap.filling = own
+            fits = type(local).__qualname__ == gap.kind and not self._is_replaced
+            if fits and not (self._is_seeded and is_generator(local)):
+                gap.filling = local
             elif gap.substitute is not None:
                 gap.filling = pickle.loads(gap.substitute)
         return gap.filling
 
 
 def _parts(value: Any) -> dict[object, tuple[Any, Callable[[Any], object]]]:
-    """Return the objects directly inside a value by their places, each with a function that replaces it."""
+    """Return the objects directly inside a value by their positions, each with a function that replaces it."""
     parts: dict[object, tuple[Any, Callable[[Any], object]]] = {}
     if isinstance(value, dict | list):
         for key, item in [*value.items()] if isinstance(value, dict) else enumerate(value):
@@ -83,49 +84,52 @@ def _set_cell(cell: CellType, value: Any) -> None:
     cell.cell_contents = value
 
 
-def update_in_place(own: Any, copy: Any, may_be_library: bool, is_data: bool) -> bool:
-    """Give `own` the contents of `copy` if that is possible, and return whether it was.
+def update_in_place(local: Any, copy: Any, may_be_library: bool, is_data: bool) -> bool:
+    """Give `local` the contents of `copy` if that is possible, and return whether it was.
 
     An instance is updated only if its class `is_data`, or if a library's own object is meant (`may_be_library`).
     """
-    cls = type(own)
+    cls = type(local)
     if cls is not type(copy):
         return False
+
     if cls in (dict, set, OrderedDict, defaultdict):
-        own.clear()
-        own.update(copy)
+        local.clear()
+        local.update(copy)
         if cls is defaultdict:
-            own.default_factory = copy.default_factory
+            local.default_factory = copy.default_factory
     elif cls is list:
-        own[:] = copy
+        local[:] = copy
     elif cls is FunctionType:
-        return _update_function(own, copy)
-    elif cls.__name__ == "ndarray" and (own.shape, own.dtype) == (copy.shape, copy.dtype):
-        if not own.flags.writeable:
+        return _update_function(local, copy)
+    elif cls.__name__ == "ndarray" and (local.shape, local.dtype) == (copy.shape, copy.dtype):
+        if not local.flags.writeable:
             return False
-        own[...] = copy
-    elif (is_data or may_be_library) and _has_only_attributes(cls) and hasattr(own, "__dict__"):
-        object.__setattr__(own, "__dict__", copy.__dict__)  # Parts of the copy that refer to it then see `own` too.
+        local[...] = copy
+    elif (is_data or may_be_library) and _has_only_attributes(cls) and hasattr(local, "__dict__"):
+        object.__setattr__(local, "__dict__", copy.__dict__)  # Parts of the copy that refer to it now see `local` too.
     else:
         return False
     return True
 
 
 def _has_only_attributes(cls: type) -> bool:
-    return all(each.__flags__ & (1 << 9) and vars(each).keys().isdisjoint(_PICKLING) for each in cls.__mro__[:-1])
+    return all(base.__flags__ & (1 << 9) and vars(base).keys().isdisjoint(_PICKLING) for base in cls.__mro__[:-1])
 
 
-def _update_function(own: FunctionType, copy: FunctionType) -> bool:
+def _update_function(local: FunctionType, copy: FunctionType) -> bool:
     if (table := dispatch_table(copy)) is not None:
-        if dispatch_table(own) is not None:
+        if dispatch_table(local) is not None:
             for cls, implementation in table.items():
-                vars(own)["register"](cls, implementation)
-        return dispatch_table(own) is not None
-    if own.__globals__ is not copy.__globals__ or own.__code__ != copy.__code__:
+                vars(local)["register"](cls, implementation)
+        return dispatch_table(local) is not None
+
+    if local.__globals__ is not copy.__globals__ or local.__code__ != copy.__code__:
         return False
-    own.__defaults__ = copy.__defaults__
-    own.__kwdefaults__ = copy.__kwdefaults__
-    own.__dict__ = copy.__dict__
-    for cell, other in zip(own.__closure__ or (), copy.__closure__ or (), strict=True):
-        cell.cell_contents = own if other.cell_contents is copy else other.cell_contents
+
+    local.__defaults__ = copy.__defaults__
+    local.__kwdefaults__ = copy.__kwdefaults__
+    local.__dict__ = copy.__dict__
+    for cell, copied_cell in zip(local.__closure__ or (), copy.__closure__ or (), strict=True):
+        cell.cell_contents = local if copied_cell.cell_contents is copy else copied_cell.cell_contents
     return True

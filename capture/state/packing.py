@@ -60,12 +60,14 @@ class _ValuePickler(_Pickler):
             return view.__reduce__()
         if type(obj) is not FunctionType:
             return super().reducer_override(obj)
+
         name = key_by_name(obj)
         module = str(obj.__globals__.get("__name__"))
         if name is not None and not (is_whole and name == self._contents.key):
             return super().reducer_override(obj)
         if (table := dispatch_table(obj)) is not None and is_whole:
             return _dispatcher, (dict(table),)
+
         if module == "__main__":  # A function that `functools.wraps` has renamed would be pickled by that name.
             return self._of_script(obj, self._dynamic_function_reduce(obj))
         is_of_module = attributes_of(sys.modules.get(module)) is obj.__globals__
@@ -93,7 +95,9 @@ def _substitute(value: Any) -> bytes | None:
     reduced: Any = None
     if type(value) in _LOCKS:
         reduced = _LOCKS[type(value)], ()
-    elif name := global_generator(value) or next((f"sys:{it}" for it in _STREAMS if getattr(sys, it) is value), None):
+    elif name := global_generator(value) or next(
+        (f"sys:{stream}" for stream in _STREAMS if getattr(sys, stream) is value), None
+    ):
         reduced = resolve_name, (name,)
     elif is_generator(value):
         # Copies of a generator without a seed would repeat each other, unlike those that each worker creates.

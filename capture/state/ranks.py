@@ -61,30 +61,49 @@ class _Derived:
 
     def find_suspects(self, tree: ast.Module) -> None:
         nodes = [*top_level(tree)]
-        nodes += [it for each in tree.body if isinstance(each, ast.ClassDef) for it in top_level(each)]
-        defaults = [it for it in ast.walk(tree) if isinstance(it, ast.FunctionDef) and self._uses(ast.walk(it.args))]
+        nodes += [
+            node for statement in tree.body if isinstance(statement, ast.ClassDef) for node in top_level(statement)
+        ]
+        defaults = [
+            node for node in ast.walk(tree) if isinstance(node, ast.FunctionDef) and self._uses(ast.walk(node.args))
+        ]
         if not defaults and not self._uses(nodes):
             return
+
         self.example = self._examples_in(nodes) or "a default argument"
-        assignments = (it for it in nodes if isinstance(it, ast.Assign) and it in tree.body)
-        pairs = (pair for it in assignments for target in it.targets for pair in pairs_in(target, it.value))
-        literal = (it for it, value in pairs if not any(isinstance(part, ast.Name) for part in ast.walk(value)))
-        constants = {target for target in literal if isinstance(target, ast.Name)}
-        called = (value_at((self._module, *dotted(it.func))) for it in nodes if isinstance(it, ast.Call))
-        self.suspects |= Reach([it for it in called if isinstance(it, type | FunctionType)], (), True).names
-        self.suspects |= {name for it in nodes if it not in constants for name in dotted(it)}
-        self.suspects |= {it.name for it in defaults}
+        assignments = (node for node in nodes if isinstance(node, ast.Assign) and node in tree.body)
+        pairs = (
+            pair
+            for assignment in assignments
+            for target in assignment.targets
+            for pair in pairs_in(target, assignment.value)
+        )
+        literal_targets = (
+            target for target, value in pairs if not any(isinstance(part, ast.Name) for part in ast.walk(value))
+        )
+        constants = {target for target in literal_targets if isinstance(target, ast.Name)}
+
+        callees = (value_at((self._module, *dotted(node.func))) for node in nodes if isinstance(node, ast.Call))
+        self.suspects |= Reach(
+            [callee for callee in callees if isinstance(callee, type | FunctionType)], (), True
+        ).names
+        self.suspects |= {name for node in nodes if node not in constants for name in dotted(node)}
+        self.suspects |= {function.name for function in defaults}
 
     def _examples_in(self, nodes: list[ast.AST]) -> str:
-        texts = dict.fromkeys(ast.unparse(it) for it in nodes if self._uses([it]))
-        outer = [f"`{it[:60]}`" for it in texts if not any(it != other and it in other for other in texts)]
+        texts = dict.fromkeys(ast.unparse(node) for node in nodes if self._uses([node]))
+        outer = [
+            f"`{text[:60]}`"
+            for text in texts
+            if not any(text != other_text and text in other_text for other_text in texts)
+        ]
         return " or ".join(outer[:4] + ["a later statement"] * (len(outer) > 4))
 
     def _uses(self, nodes: Iterable[ast.AST]) -> bool:
         """Return whether some nodes do more with a communicator than to give it a name."""
-        found = (it for it in nodes if isinstance(it, ast.Call | ast.Attribute | ast.Name))
-        found = (it for it in found if not _is_communicator(value_at((self._module, *dotted(it)))))
-        return any(map(self._depends, found))
+        candidates = (node for node in nodes if isinstance(node, ast.Call | ast.Attribute | ast.Name))
+        candidates = (node for node in candidates if not _is_communicator(value_at((self._module, *dotted(node)))))
+        return any(map(self._depends, candidates))
 
     def read(self, statements: Iterable[ast.AST], is_derived: bool = False, owner: Key = ()) -> None:
         """Follow some statements. `is_derived` says that only some ranks run them, and `owner` names their class."""
@@ -94,28 +113,34 @@ class _Derived:
             match node:
                 case ast.FunctionDef() | ast.ClassDef() if self._depends(node):
                     self.functions.add(node.name)
-                    before = {*self.values}
+                    earlier_values = {*self.values}
                     self.read(node.body, False, (*owner, node.name) if isinstance(node, ast.ClassDef) else ())
                     if isinstance(node, ast.FunctionDef):
-                        shared = (it.names for it in ast.walk(node) if isinstance(it, ast.Global))
-                        self.values &= before | {(name,) for names in shared for name in names}
+                        shared = (child.names for child in ast.walk(node) if isinstance(child, ast.Global))
+                        self.values &= earlier_values | {(name,) for names in shared for name in names}
                 case ast.ImportFrom(name, aliases, level):
                     parents = str(value_at((self._module, "__package__"))).rsplit(".", level - 1)[:1] if level else []
-                    other = _derived(".".join([*parents, *filter(None, [name])]))
-                    every = {it: it for it in (*other.functions, *(key[0] for key in other.values))}
-                    names = every if aliases[0].name == "*" else {it.name: it.asname or it.name for it in aliases}
-                    self.values |= {(names[key[0]], *key[1:]) for key in other.values if key[0] in names}
-                    self.functions |= {names[it] for it in other.functions & names.keys()}
+                    source = _derived(".".join([*parents, *filter(None, [name])]))
+                    all_names = {
+                        exported: exported for exported in (*source.functions, *(key[0] for key in source.values))
+                    }
+                    names = (
+                        all_names
+                        if aliases[0].name == "*"
+                        else {alias.name: alias.asname or alias.name for alias in aliases}
+                    )
+                    self.values |= {(names[key[0]], *key[1:]) for key in source.values if key[0] in names}
+                    self.functions |= {names[function] for function in source.functions & names.keys()}
                 case ast.Assign(targets, value):
-                    for target, own in (pair for each in targets for pair in pairs_in(each, value)):
-                        self._store(target, owner, is_derived or self._depends(own))
+                    for target, assigned in (pair for full_target in targets for pair in pairs_in(full_target, value)):
+                        self._store(target, owner, is_derived or self._depends(assigned))
                 case ast.AugAssign(target, _, value) | ast.AnnAssign(target, _, ast.expr() as value):
                     self._store(target, owner, is_derived or self._depends(value))
                 case ast.Expr(ast.Call(ast.Attribute(target, method), arguments)):
                     self._store(target, owner, is_derived or self._depends(node))
                     if method[0].isupper():
-                        for each in arguments:  # `Bcast` and the like fill their buffers.
-                            self._store(each, owner, self._depends(target))
+                        for argument in arguments:  # `Bcast` and the like fill their buffers.
+                            self._store(argument, owner, self._depends(target))
                 case (
                     ast.If(test)
                     | ast.While(test)
@@ -132,25 +157,26 @@ class _Derived:
             case ast.Name(name) if is_derived and not isinstance(value_at((self._module, name)), ModuleType | Logger):
                 self.values.add((*owner, name))
             case ast.Tuple(items) | ast.List(items):
-                for each in items:
-                    self._store(each, owner, is_derived)
+                for item in items:
+                    self._store(item, owner, is_derived)
             case ast.Attribute(inner) | ast.Subscript(inner) | ast.Starred(inner):
                 self._store(inner, owner, is_derived)
 
     def _depends(self, node: ast.AST) -> bool:
-        for each in (node, *top_level(node)) if isinstance(node, ast.Call) else ast.walk(node):
-            names = dotted(each.func if isinstance(each, ast.Call) else each)
+        for child in (node, *top_level(node)) if isinstance(node, ast.Call) else ast.walk(node):
+            names = dotted(child.func if isinstance(child, ast.Call) else child)
             module = self._module
             while len(names) > 1 and isinstance(inner := value_at((module, names[0])), ModuleType):
                 names = names[1:]
                 module = inner.__name__
-            if isinstance(each, ast.alias) and each.name == "COMM_WORLD":
+
+            if isinstance(child, ast.alias) and child.name == "COMM_WORLD":
                 return True
             if names:
                 home = self if module == self._module else _derived(module)
                 if "COMM_WORLD" in names or _is_communicator(value_at((module, names[0]))) or names in home.values:
                     return True
-                if isinstance(each, ast.Call) and names[0] in home.functions and names[1:2] not in _OF_TASKS:
+                if isinstance(child, ast.Call) and names[0] in home.functions and names[1:2] not in _OF_TASKS:
                     return True
         return False
 
@@ -161,16 +187,16 @@ def _is_communicator(value: object) -> bool:
 
 def _derived(module: str) -> _Derived:
     loaded = sys.modules.get(module)
-    mark = module, id(getattr(loaded, "__spec__", None)), len(script_texts())
-    if mark not in _known:
-        found = _known[mark] = _Derived(module)  # Modules may import each other.
-        own = sources_of({module: loaded}).values() if loaded is not None and is_own_module(module) else ()
+    cache_key = module, id(getattr(loaded, "__spec__", None)), len(script_texts())
+    if cache_key not in _known:
+        analysis = _known[cache_key] = _Derived(module)  # Modules may import each other.
+        sources = sources_of({module: loaded}).values() if loaded is not None and is_own_module(module) else ()
         # The second pass finds the functions that use a later definition.
-        for text in 2 * (script_texts() if module == "__main__" else [source.text for source in own]):
+        for text in 2 * (script_texts() if module == "__main__" else [source.text for source in sources]):
             with suppress(SyntaxError, ValueError):
-                found.read((tree := ast.parse(text)).body)
-                found.find_suspects(tree)
-    return _known[mark]
+                analysis.read((tree := ast.parse(text)).body)
+                analysis.find_suspects(tree)
+    return _known[cache_key]
 
 
 def is_of_rank(key: Key) -> bool:
@@ -182,20 +208,24 @@ def kept_by_ranks(keys: Iterable[Key]) -> dict[Key, bool]:
     """Return the keys whose values a rank does not take from the program, each with whether that is certainly right."""
     if "mpi4py.MPI" not in sys.modules:
         return {}
+
     suspects = _suspects()
     changed = _changed()
     assigned = assigned_keys()
-    own = (key for key in keys if is_own_module(key[0]) and (has_identity(value_at(key)) or key not in assigned))
+    user_keys = (key for key in keys if is_own_module(key[0]) and (has_identity(value_at(key)) or key not in assigned))
+
     text = "\n".join(map(os.fsdecode, script_texts()))
-    called = Reach([it for it in map(value_at, called_keys()) if isinstance(it, type | FunctionType)], (), True)
-    named = {*re.findall(r"\w+\b(?!\()", text), *called.names}
+    called = Reach(
+        [callee for callee in map(value_at, called_keys()) if isinstance(callee, type | FunctionType)], (), True
+    )
+    script_names = {*re.findall(r"\w+\b(?!\()", text), *called.names}
 
     def may_be_changed(key: Key) -> bool:
         is_mutable = has_identity(value := value_at(key)) and not _is_communicator(value)
-        return bool(_DYNAMIC.search(text)) or key[-1] in (named if is_mutable else called.written)
+        return bool(_DYNAMIC.search(text)) or key[-1] in (script_names if is_mutable else called.written)
 
-    kept = (key for key in own if is_of_rank(key) or (key[-1] in suspects and key[:2] not in changed))
-    return {key: is_of_rank(key) and not may_be_changed(key) for key in kept}
+    rank_keys = (key for key in user_keys if is_of_rank(key) or (key[-1] in suspects and key[:2] not in changed))
+    return {key: is_of_rank(key) and not may_be_changed(key) for key in rank_keys}
 
 
 def changed_by_script(keys: Iterable[Key]) -> list[Key]:
@@ -209,9 +239,11 @@ def surroundings_of_ranks() -> dict[str, Any]:
     if not (suspects := _suspects()):
         return {}
     return {
-        "variables": sorted(name for it in filter(is_importable, loaded_modules()) for name in _derived(it).variables),
+        "variables": sorted(
+            name for module in filter(is_importable, loaded_modules()) for name in _derived(module).variables
+        ),
         "has_logging": bool(suspects & _SETS_LOGGING),
-        "script_has_logging": any(it in os.fsdecode(text) for it in _SETS_LOGGING for text in script_texts()),
+        "script_has_logging": any(setter in os.fsdecode(text) for setter in _SETS_LOGGING for text in script_texts()),
         "configured": sorted({key[0].partition(".")[0] for key in (*assigned_keys(), *dict(setter_calls()))}),
     }
 
@@ -224,27 +256,29 @@ def _suspects() -> set[str]:
 def _changed() -> set[Key]:
     """Return the objects that the script visibly changes, and the globals that its calls of functions change."""
     changed = {key[:2] for key in (*assigned_keys(), *called_keys()) if has_identity(value_at(key[:2]))}
-    for function in (it for it in map(value_at, called_keys()) if type(it) is FunctionType):
+    for function in (callee for callee in map(value_at, called_keys()) if type(callee) is FunctionType):
         changed |= {(function.__module__, name) for name in uses_of(function.__code__).written}
     return changed
 
 
 def check_mpi_call(roots: Collection[Any], are_draws_watched: bool) -> None:
     """Raise InvalidArgument or warn if a call would see other values on its ranks than under `mpiexec`."""
-    reach = Reach([it[:2] if type(it) is tuple else it for it in roots], (), is_rough=True)
-    read: set[Key] = {("__main__", name) for name in reach.of_script}
-    for key in sorted(filter(is_of_rank, read | {(*key, name) for key in read for name in reach.names})):
+    reach = Reach([root[:2] if type(root) is tuple else root for root in roots], (), is_rough=True)
+    read_keys: set[Key] = {("__main__", name) for name in reach.of_script}
+    for key in sorted(filter(is_of_rank, read_keys | {(*key, name) for key in read_keys for name in reach.names})):
         # A global that has no value yet is set by the initializer or the call, which do run on each rank.
         if (value := value_at(key)) is not MISSING and not _is_communicator(value):
             raise InvalidArgument(
                 f"the script computes {'.'.join(key[1:])} with MPI, but the ranks of a call do not run the script",
                 "compute it inside the function, as in `rank = MPI.COMM_WORLD.rank`, or move both into a module",
             )
+
     if "mpi4py.MPI" in sys.modules and (example := _derived("__main__").example):
         warn_once(
             f"the script uses MPI as a single rank, and the ranks of a call do not repeat that: if {example} "
             "depends on the rank or on the number of ranks, move it into the call"
         )
+
     suspects = _suspects()
     changed = {key for key in _changed() if not _is_communicator(value_at(key))}
     for key in changed | {key[:2] for key in assigned_keys()}:
@@ -256,23 +290,31 @@ def check_mpi_call(roots: Collection[Any], are_draws_watched: bool) -> None:
                 f"the script changes {name}, which a module uses together with MPI on import, so the ranks may get "
                 "other values than under mpiexec: change it and import that module inside the call"
             )
-    if any("atexit" in imports_in(it.text) for it in reachable({}, reach.modules).values()):
+
+    if any("atexit" in imports_in(source.text) for source in reachable({}, reach.modules).values()):
         warn_once(
             "exit handlers get only a few seconds on MPI ranks, and those from an import run again in the script as "
             "rank 0 of 1: write the output at the end of the call instead"
         )
-    used = {str(it.__qualname__).partition(".")[0] for it in roots if isinstance(it, type | FunctionType)}
+
+    used = {str(root.__qualname__).partition(".")[0] for root in roots if isinstance(root, type | FunctionType)}
     for name in _READS_RANK.findall("\n".join(_outside_calls(used))):
         warn_once(f"the script reads {name}, but the ranks of a call do not run the script: read it inside the call")
-    for module, source in sources_of({it: sys.modules[it] for it in filter(is_importable, loaded_modules())}).items():
-        if found := _READS_RANK.search(os.fsdecode(source.text)):
+
+    for module, source in sources_of(
+        {module_name: sys.modules[module_name] for module_name in filter(is_importable, loaded_modules())}
+    ).items():
+        if match := _READS_RANK.search(os.fsdecode(source.text)):
             warn_once(
-                f"{module} reads {found[1]}, which the script does not have: whatever the script derives from it is "
+                f"{module} reads {match[1]}, which the script does not have: whatever the script derives from it is "
                 "the same on all ranks, so compute that inside the call"
             )
-            for name in sorted(it for it in reach.of_script if not callable(value_at(("__main__", it)))):
+            for name in sorted(
+                global_name for global_name in reach.of_script if not callable(value_at(("__main__", global_name)))
+            ):
                 if (value := value_at((module, name))) is not MISSING and not isinstance(value, ModuleType):
-                    warn_once(f"all ranks get the script's {name}: if it depends on {found[1]}, write {module}.{name}")
+                    warn_once(f"all ranks get the script's {name}: if it depends on {match[1]}, write {module}.{name}")
+
     _check_generators(reach, are_draws_watched)
 
 
@@ -280,14 +322,21 @@ def _outside_calls(used: set[str]) -> Iterator[str]:
     """Yield the statements of the script, except the definitions that a call uses."""
     for text in filter(_READS_RANK.search, map(os.fsdecode, script_texts())):
         with suppress(SyntaxError, ValueError):
-            yield from (ast.unparse(it) for it in ast.parse(text).body if getattr(it, "name", "") not in used)
+            yield from (
+                ast.unparse(statement)
+                for statement in ast.parse(text).body
+                if getattr(statement, "name", "") not in used
+            )
 
 
 def _check_generators(reach: Reach, are_draws_watched: bool) -> None:
     for key, contents in reach.values.items():
-        own = (it for it in contents.kept.values() if is_generator(it) and has_chosen_seed(it) is not False)
-        if digest_of_generators(own) and may_seed_own_generators(ON_IMPORT):
+        generators = (
+            value for value in contents.kept.values() if is_generator(value) and has_chosen_seed(value) is not False
+        )
+        if digest_of_generators(generators) and may_seed_own_generators(ON_IMPORT):
             warn_once(repetition_warning(f"the random generator in {'.'.join(key)}"))
+
     may_draw = not are_draws_watched and reach.names & {"random", "torch"} and not reach.names & {"seed", "manual_seed"}
     if may_draw and seeds_of_program():
         warn_once("MPI ranks do not repeat how the script seeds its random numbers: seed them inside the function")

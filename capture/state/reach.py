@@ -84,11 +84,12 @@ class Reach:
         self._objects: set[str] = set()  # the modules whose attributes the code may read
         self._whole: set[str] = set()
         self._classes: list[type] = []
+
         while self._waiting or self._add_attributes():
-            each = self._waiting.popleft()
-            if (mark := each if type(each) is tuple else id(each)) not in self._seen:
-                self._seen[mark] = each
-                self._visit(each)
+            item = self._waiting.popleft()
+            if (identity := item if type(item) is tuple else id(item)) not in self._seen:
+                self._seen[identity] = item
+                self._visit(item)
 
     @property
     def modules(self) -> list[str]:
@@ -96,21 +97,22 @@ class Reach:
         reached = {key[0] for key in self.values} | self._objects
         return [name for name in [*sys.modules] if name in reached]
 
-    def _visit(self, each: Any) -> None:
-        if type(each) is tuple:
-            contents = self.values[each] = Contents(each, value_at(each), self._homes, self._is_rough)
+    def _visit(self, item: Any) -> None:
+        if type(item) is tuple:
+            contents = self.values[item] = Contents(item, value_at(item), self._homes, self._is_rough)
             self._waiting += [*contents.code, *contents.references.values()]
             self.libraries.add(type(contents.value).__module__.partition(".")[0])
-        elif isinstance(each, ModuleType):
-            self._visit_module(str(attributes_of(each).get("__name__")))
-        elif isinstance(each, type):
-            self._visit_class(each)
-        elif type(each) is CACHE:
-            self.remembering += [each.__wrapped__] if type(each.__wrapped__) is FunctionType else []
-            self._waiting.append(each.__wrapped__)
-        elif type(each) is FunctionType:
-            self._visit_function(each)
-        if (type(each) is CACHE or type(each) is FunctionType) and (key := key_by_name(each)) and is_importable(key[0]):
+        elif isinstance(item, ModuleType):
+            self._visit_module(str(attributes_of(item).get("__name__")))
+        elif isinstance(item, type):
+            self._visit_class(item)
+        elif type(item) is CACHE:
+            self.remembering += [item.__wrapped__] if type(item.__wrapped__) is FunctionType else []
+            self._waiting.append(item.__wrapped__)
+        elif type(item) is FunctionType:
+            self._visit_function(item)
+
+        if (type(item) is CACHE or type(item) is FunctionType) and (key := key_by_name(item)) and is_importable(key[0]):
             self._waiting.append(key)
 
     def _visit_module(self, name: str) -> None:
@@ -125,6 +127,7 @@ class Reach:
         if cls.__module__ != "__main__" and not is_own_module(cls.__module__):
             self.libraries.add(str(cls.__module__).partition(".")[0])
             return
+
         self._classes.append(cls)
         self._waiting += [type(cls), *cls.__bases__]
         key = key_by_name(cls) if is_importable(cls.__module__) else None
@@ -138,61 +141,69 @@ class Reach:
         namespace = function.__globals__
         module = str(function.__globals__.get("__name__"))
         inner = (*map(cell_value, function.__closure__ or ()), vars(function).get("__wrapped__"))
-        self._waiting += [each for each in inner if type(each) in (FunctionType, CACHE)]
+        self._waiting += [value for value in inner if type(value) in (FunctionType, CACHE)]
         if module != "__main__" and not is_own_module(module):
             self.libraries.add(module.partition(".")[0])
             return
+
         uses = uses_of(function.__code__)
         self.names |= uses.names | names_in_strings(function.__code__)
         self.written |= uses.written
         self.remembering += [function] if uses.written else []
+
         if is_importable(module) and attributes_of(sys.modules[module]) is namespace:
             names = namespace.keys() if _ANY_GLOBAL & uses.names else uses.globals
-            known = namespace.keys() | assignments_in(module).names
-            self._waiting += [(module, name) for name in sorted(names & known) if not name.startswith("__")]
+            defined = namespace.keys() | assignments_in(module).names
+            self._waiting += [(module, name) for name in sorted(names & defined) if not name.startswith("__")]
         else:  # The function travels with its globals, so only the code among them has to be followed.
             self.of_script |= uses.globals - uses.rebound if module == "__main__" else set()
-            found = [resolved(namespace, name) for name in sorted(uses.globals)]
-            found += [it.py_func for it in found if type(it).__name__ == "CPUDispatcher"]
-            self._waiting += [it for it in found if issubclass(type(it), (type, ModuleType, FunctionType, CACHE))]
+            values = [resolved(namespace, name) for name in sorted(uses.globals)]
+            values += [value.py_func for value in values if type(value).__name__ == "CPUDispatcher"]
+            self._waiting += [
+                value for value in values if issubclass(type(value), (type, ModuleType, FunctionType, CACHE))
+            ]
+
         # Code that receives a whole module, such as `str.format`, may read any of its attributes.
-        whole = (resolved(namespace, names[0]) for names in uses.dotted if len(names) == 1)
-        self._whole.update(each.__name__ for each in whole if type(each) is ModuleType)
+        whole_values = (resolved(namespace, names[0]) for names in uses.dotted if len(names) == 1)
+        self._whole.update(value.__name__ for value in whole_values if type(value) is ModuleType)
         if "read_pickle" in uses.names or (uses.names & _UNPICKLERS and uses.names & {"load", "loads"}):
             # The pickle may also name a module that the program lacks, and that reads any of the program's modules.
             self._whole.update(imported_by_script := [*filter(is_importable, imported_modules()[0])])
             self._objects.update(imported_by_script)
             self._waiting += _own_classes()
+
         if imported := imports_of(function.__code__):
             self._add_imports(imported, {part for name in uses.names for part in name.split(".")})
 
-    def _add_imports(self, imported: Collection[str], words: set[str]) -> None:
+    def _add_imports(self, imported: Collection[str], identifiers: set[str]) -> None:
         """Reach the modules that a function imports when it runs. The program may not have imported them."""
         self.libraries.update(name.partition(".")[0] for name in imported)
         loaded = loaded_modules()
         for name, source in reachable({}, imported).items():
             if name not in loaded:
                 self.libraries |= imports_in(source.text)
-                words |= (found := {*re.findall(r"\w+", source.text.decode(errors="replace"))})
-                self.names |= found
-        late = [module for name, module in loaded.items() if name.rpartition(".")[2] in words]
-        self._waiting += late
+                identifiers |= (source_identifiers := {*re.findall(r"\w+", source.text.decode(errors="replace"))})
+                self.names |= source_identifiers
+        loaded_matches = [module for name, module in loaded.items() if name.rpartition(".")[2] in identifiers]
+        self._waiting += loaded_matches
 
     def _add_attributes(self) -> bool:
         """Reach what the names so far may refer to, and return whether any of it is new."""
         if self.names & _ANY_MODULE or {"sys", "modules"} <= self.names:
             self._objects.update(filter(is_importable, loaded_modules()))
-        found: list[Any] = []
+
+        keys: list[Any] = []
         for module in sorted(self._objects):
             names = attributes_of(sys.modules.get(module)).keys() | assignments_in(module).names
             names = (
                 names if self.names & _ANY_ATTRIBUTE or module in self._whole else names & {*self.names, "__getattr__"}
             )
-            found += [(module, name) for name in sorted(names) if name[:2] != "__" or name == "__getattr__"]
+            keys += [(module, name) for name in sorted(names) if name[:2] != "__" or name == "__getattr__"]
+
         if "__subclasses__" in self.names:
             self.subclasses = [*chain.from_iterable(map(type.__subclasses__, self._classes))]
-        self._waiting += [it for it in found if it not in self._seen]
-        self._waiting += [it for it in self.subclasses if id(it) not in self._seen]
+        self._waiting += [key for key in keys if key not in self._seen]
+        self._waiting += [subclass for subclass in self.subclasses if id(subclass) not in self._seen]
         return bool(self._waiting)
 
 
@@ -204,8 +215,10 @@ def reach_of(roots: Collection[Any], modules: list[str]) -> Reach:
 
 def _own_classes() -> list[type]:
     """Return the classes in the user's modules. A pickle that a call loads may name any of them."""
-    values = (it for name, module in loaded_modules().items() if is_importable(name) for it in vars(module).values())
-    return [each for each in values if issubclass(type(each), type)]
+    values = (
+        value for name, module in loaded_modules().items() if is_importable(name) for value in vars(module).values()
+    )
+    return [value for value in values if issubclass(type(value), type)]
 
 
 def _is_setting(cls: type, name: str, value: Any) -> bool:
@@ -214,8 +227,8 @@ def _is_setting(cls: type, name: str, value: Any) -> bool:
         return not name.startswith("__annotate")
     if (name.startswith("_") and name.endswith("_")) or name == "_abc_impl" or hasattr(type(value), "__get__"):
         return False
-    is_plain = not has_identity(value) or (type(value) in CONTAINERS and not name.startswith("_"))
-    return is_plain or type(cls) is ABCMeta or holds_data(type(cls))
+    is_data = not has_identity(value) or (type(value) in CONTAINERS and not name.startswith("_"))
+    return is_data or type(cls) is ABCMeta or holds_data(type(cls))
 
 
 @lru_cache(maxsize=10_000)
@@ -225,21 +238,27 @@ def uses_of(code: CodeType) -> _Uses:
     written = set[str]()
     rebound = set[str]()
     chains: list[list[str]] = []
-    for each in codes_in(code):
-        names.update(each.co_names, (it for it in each.co_consts if type(it) is str and it.isidentifier()))
+
+    for inner_code in codes_in(code):
+        names.update(
+            inner_code.co_names,
+            (constant for constant in inner_code.co_consts if type(constant) is str and constant.isidentifier()),
+        )
         starts: dict[object, list[str]] = {}  # the dotted names that start with a global, by their place in the source
-        for it in dis.get_instructions(each):
-            start = it.positions and (it.positions.lineno, it.positions.col_offset)
-            if it.opname in ("LOAD_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS", "STORE_GLOBAL"):
-                used.add(it.argval)
-                starts[start] = [it.argval]
+        for instruction in dis.get_instructions(inner_code):
+            start = instruction.positions and (instruction.positions.lineno, instruction.positions.col_offset)
+            if instruction.opname in ("LOAD_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS", "STORE_GLOBAL"):
+                used.add(instruction.argval)
+                starts[start] = [instruction.argval]
                 chains.append(starts[start])
-                rebound.update([it.argval] if it.opname == "STORE_GLOBAL" else ())
-            elif it.opname in ("LOAD_ATTR", "LOAD_METHOD", "STORE_ATTR") and start in starts:
-                starts[start].append(it.argval)
-            is_mutator = it.opname in ("LOAD_ATTR", "LOAD_METHOD") and it.argval in _MUTATORS
-            if is_mutator or it.opname in ("STORE_GLOBAL", "STORE_SUBSCR", "STORE_ATTR"):
+                rebound.update([instruction.argval] if instruction.opname == "STORE_GLOBAL" else ())
+            elif instruction.opname in ("LOAD_ATTR", "LOAD_METHOD", "STORE_ATTR") and start in starts:
+                starts[start].append(instruction.argval)
+
+            is_mutator = instruction.opname in ("LOAD_ATTR", "LOAD_METHOD") and instruction.argval in _MUTATORS
+            if is_mutator or instruction.opname in ("STORE_GLOBAL", "STORE_SUBSCR", "STORE_ATTR"):
                 written.update(starts.get(start, ()))
+
     return _Uses(
         frozenset(used), frozenset(names), frozenset(written), frozenset(rebound), frozenset(map(tuple, chains))
     )
@@ -256,17 +275,19 @@ def _assignments(module: str, *identity: int) -> Assignments:
     names = set[str]()
     of_process = set[str]()
     of_moment = set[str]()
+
     source = sources_of({module: sys.modules[module]}).get(module) if is_own_module(module) else None
     with suppress(SyntaxError, ValueError):
         for node in top_level(ast.parse(source.text if source else b"")):
             if isinstance(node, ast.Assign | ast.AnnAssign) and node.value is not None:
                 targets = node.targets if isinstance(node, ast.Assign) else [node.target]
-                for target, value in (pair for each in targets for pair in pairs_in(each, node.value)):
-                    stored = {it.id for it in ast.walk(target) if isinstance(it, ast.Name)}
+                for target, value in (pair for full_target in targets for pair in pairs_in(full_target, node.value)):
+                    stored = {name_node.id for name_node in ast.walk(target) if isinstance(name_node, ast.Name)}
                     stored = set() if isinstance(target, ast.Attribute | ast.Subscript) else stored
                     names |= stored
-                    for found, pattern in ((of_process, _OF_PROCESS), (of_moment, _OF_MOMENT)):
-                        found.update(stored if _depends(value, found, pattern) else ())
+                    for derived_names, pattern in ((of_process, _OF_PROCESS), (of_moment, _OF_MOMENT)):
+                        derived_names.update(stored if _depends(value, derived_names, pattern) else ())
+
     return Assignments(frozenset(names), frozenset(of_process), frozenset(of_moment))
 
 
@@ -274,6 +295,6 @@ def _depends(value: ast.expr, names: Collection[str], functions: re.Pattern[str]
     """Return whether an expression uses one of the names or functions. A container's other items still count."""
     if isinstance(value, ast.Dict | ast.List | ast.Set | ast.Lambda) and functions is _OF_PROCESS:
         return False
-    called = (dotted(it.func)[-1:] for it in ast.walk(value) if isinstance(it, ast.Call))
-    is_derived = any(isinstance(it, ast.Name) and it.id in names for it in ast.walk(value))
+    called = (dotted(node.func)[-1:] for node in ast.walk(value) if isinstance(node, ast.Call))
+    is_derived = any(isinstance(node, ast.Name) and node.id in names for node in ast.walk(value))
     return is_derived or any(functions.fullmatch("".join(name)) for name in called)

@@ -60,66 +60,72 @@ def is_on_ranks() -> bool:
 def _warnings_of_setup(keys: Iterable[Key]) -> Iterator[str]:
     """Say where the `setup` of a cluster cannot apply. This node is about to replace the values with these keys."""
     yield from os.environ.get(SETUP_WARNINGS, "").splitlines()
-    variables = {it[0] for it in os.environ.items() if digest_of_variable(*it).hex() in os.environ[OF_SETUP]}
-    for key in (it for it in keys if it[0] in sys.modules and is_own_module(it[0])):
+    variables = {item[0] for item in os.environ.items() if digest_of_variable(*item).hex() in os.environ[OF_SETUP]}
+    for key in (candidate for candidate in keys if candidate[0] in sys.modules and is_own_module(candidate[0])):
         for source in sources_of({key[0]: sys.modules[key[0]]}).values():
-            if read := variables.intersection(re.findall(r"""["'$]\{?([A-Za-z]\w*)""", os.fsdecode(source.text))):
+            if used := variables.intersection(re.findall(r"""["'$]\{?([A-Za-z]\w*)""", os.fsdecode(source.text))):
                 yield (
                     f"calls get {'.'.join(key)} from the script, which has not run `setup`. If that value "
-                    f"depends on {min(read)}, read the variable inside the call, or set it before the script starts."
+                    f"depends on {min(used)}, read the variable inside the call, or set it before the script starts."
                 )
 
 
 def _contested_variables(early: Mapping[str, str], late: Mapping[str, str | None]) -> Iterator[str]:
     """Name the variables of `setup` that the script has also set, before or after it created the executor."""
     for name, value in {**early, **late}.items():
-        own = os.environ.get(name)
-        if own is None or own == value or digest_of_variable(name, own).hex() not in os.environ[OF_SETUP]:
+        node_value = os.environ.get(name)
+        if (
+            node_value is None
+            or node_value == value
+            or digest_of_variable(name, node_value).hex() not in os.environ[OF_SETUP]
+        ):
             continue
         if name in late:
-            if name.endswith("PATH") and not {*own.split(os.pathsep)} <= {*(value or "").split(os.pathsep)}:
+            if name.endswith("PATH") and not {*node_value.split(os.pathsep)} <= {*(value or "").split(os.pathsep)}:
                 yield f"calls lose what `setup` has added to {name}, because the script changes it: do that in `setup`"
-        elif not (name.endswith("PATH") and early[name] in own):
+        elif not (name.endswith("PATH") and early[name] in node_value):
             yield f"`setup` replaces the script's value of {name}: set that variable at the end of `setup` instead"
-        elif not own.startswith(early[name]):
+        elif not node_value.startswith(early[name]):
             yield f"`setup` puts directories before the script's in {name}: add those at the end of `setup` instead"
 
 
 def read_description(data: Any) -> dict[str, Any]:
-    found: dict[str, Any] = msgpack.unpackb(data, use_list=False, unicode_errors="surrogateescape")
-    return found
+    description: dict[str, Any] = msgpack.unpackb(data, use_list=False, unicode_errors="surrogateescape")
+    return description
 
 
 class Comparison:
     """Compares a description that has only digests with this process. It neither imports nor unpickles anything."""
 
-    def __init__(self, described: Mapping[str, Any], may_see_libraries: bool) -> None:
+    def __init__(self, description: Mapping[str, Any], may_see_libraries: bool) -> None:
         self.differing: list[str] = []
-        self._waiting = dict(described["digests"])
-        self._modules = described["modules"]
+        self._waiting = dict(description["digests"])
+        self._modules = description["modules"]
         self._sees = may_see_libraries
         self._imported = 0
         if is_on_ranks():
-            for key, _ in described.get("of_ranks", ()):
+            for key, _ in description.get("of_ranks", ()):
                 del self._waiting[key]
 
     def advance(self) -> None:
         """Compare the values whose modules have been imported since the last call."""
         if not self._waiting or self._imported == len(sys.modules):
             return
+
         self._imported, homes = len(sys.modules), homes_in(self._modules)
         for key, digest in [*self._waiting.items()]:
             setting = SETTINGS.get(key)
             if (module := setting.module if setting else key[0]) not in sys.modules:
                 continue
+
             del self._waiting[key]
             if setting is not None:
-                own = Contents((module,), setting.read(sys.modules[module]), {})
+                contents = Contents((module,), setting.read(sys.modules[module]), {})
             elif self._sees or is_own_module(module):
-                own = Contents(key, value_at(key), homes if is_own_module(module) else {})
+                contents = Contents(key, value_at(key), homes if is_own_module(module) else {})
             else:
                 continue
-            if own.result[:3] != digest[:3]:
+            if contents.result[:3] != digest[:3]:
                 self.differing.append(key if setting else ".".join(key))
 
 
@@ -145,53 +151,66 @@ class Receiver:
         self._values: dict[Key, _Value] = {}  # the latest description of each value
         self._initialized: set[object] = set()
 
-    def take(self, described: Mapping[str, Any]) -> None:
-        if around := is_on_ranks() and described.get("around_ranks"):
-            variables = {**described.get("variables", {}), **dict.fromkeys(around["variables"])}
-            described = {**described, "variables": variables}
-        self._take_surroundings(described)
-        values = {each[0]: _Value(*each) for each in described["values"]}
-        of_rank = described.get("of_ranks", ()) if is_on_ranks() else ()
-        kept = [(it, is_certain) for key, is_certain in of_rank if (it := values.pop(key, None))]
-        new = {key: it for key, it in values.items() if self._taken.get(key) != it.digest}
-        self._take_changes([it for it in described["changes"] if it[0] == "call" and it[2][0].startswith("django")])
-        for name in (*described["modules"], *described["plugins"]):
+    def take(self, description: Mapping[str, Any]) -> None:
+        if rank_surroundings := is_on_ranks() and description.get("around_ranks"):
+            variables = {**description.get("variables", {}), **dict.fromkeys(rank_surroundings["variables"])}
+            description = {**description, "variables": variables}
+        self._take_surroundings(description)
+
+        values = {fields[0]: _Value(*fields) for fields in description["values"]}
+        rank_keys = description.get("of_ranks", ()) if is_on_ranks() else ()
+        rank_values = [(value, is_certain) for key, is_certain in rank_keys if (value := values.pop(key, None))]
+        new_values = {key: value for key, value in values.items() if self._taken.get(key) != value.digest}
+
+        self._take_changes(
+            [change for change in description["changes"] if change[0] == "call" and change[2][0].startswith("django")]
+        )
+        for name in (*description["modules"], *description["plugins"]):
             if name not in sys.modules:
-                self._import(name, [it for it in new.values() if it.is_replaced and it.key[0] == name])
-        if around:
-            self._warn_of_settings(described["changes"], around["configured"])
-            if around["has_logging"]:
-                loggers.keep_own(warns=around["script_has_logging"])
+                self._import(
+                    name, [value for value in new_values.values() if value.is_replaced and value.key[0] == name]
+                )
+        if rank_surroundings:
+            self._warn_of_settings(description["changes"], rank_surroundings["configured"])
+            if rank_surroundings["has_logging"]:
+                loggers.keep_own(warns=rank_surroundings["script_has_logging"])
+
         # The settings come before the values, because a constant such as `mpmath.pi` follows them.
-        self._take_changes([it for it in described["changes"] if it[0] == "setting"])
-        self._homes = homes_in(described["modules"])
-        self._taken |= {key: it.digest for key, it in new.items()}
-        self._waiting = {key: it for key, it in new.items() if key not in self._initialized and self._differs(it)}
+        self._take_changes([change for change in description["changes"] if change[0] == "setting"])
+
+        self._homes = homes_in(description["modules"])
+        self._taken |= {key: value.digest for key, value in new_values.items()}
+        self._waiting = {
+            key: value for key, value in new_values.items() if key not in self._initialized and self._differs(value)
+        }
         if is_on_ranks():
-            self._warn_on_rank(kept, described.get("of_script", ()))
+            self._warn_on_rank(rank_values, description.get("of_script", ()))
         if OF_SETUP in os.environ:
             self.warnings += _warnings_of_setup(
-                [key for key in self._waiting if key not in self._values and not new[key].is_replaced]
+                [key for key in self._waiting if key not in self._values and not new_values[key].is_replaced]
             )
+
         for _ in range(3):  # A value that refers to a replaced object is taken again.
             self._replaced = {}
             while self._waiting:
                 self._take_value(next(iter(self._waiting)))
             aliases = unpickling.replacements_for((old, value_at(key)) for key, old in self._replaced.items())
             unpickling.replace_inside([vars(self._namespace.module)] if aliases else [], aliases)
-            self._waiting = {key: it for key, it in values.items() if self._replaced.keys() & it.references}
+            self._waiting = {key: value for key, value in values.items() if self._replaced.keys() & value.references}
         self._values |= values
-        if self._is_new("subclasses", place := described["subclasses"]):
-            self._guarded("the subclasses", lambda: self._taken.update(classes=self._load(place)))
-        self._take_changes(described["changes"])
-        for module, restore, state in described.get("seeds", ()):
+
+        if self._is_new("subclasses", location := description["subclasses"]):
+            self._guarded("the subclasses", lambda: self._taken.update(classes=self._load(location)))
+        self._take_changes(description["changes"])
+
+        for module, restore, state in description.get("seeds", ()):
             if self._is_new((module, restore), True) and self._may_seed():
                 getattr(import_module(module), restore)(pickle.loads(state))
-        if described.get("reuses") or is_on_ranks():
-            self._warn_of_generators(it for it in described.get("generators", ()) if it[0] in values)
+        if description.get("reuses") or is_on_ranks():
+            self._warn_of_generators(state for state in description.get("generators", ()) if state[0] in values)
 
     def _warn_of_generators(self, states: Iterable[tuple[Key, bytes]]) -> None:
-        for key, digest in (it for it in states if self._is_new(("generators", it[0]), it[1])):
+        for key, digest in (state for state in states if self._is_new(("generators", state[0]), state[1])):
             if digest != digest_of_generators(Contents(key, value_at(key), self._homes).kept.values()):
                 self.warnings.append(
                     f"calls do not get the script's state of the random generator in {'.'.join(key)}: if they rely on "
@@ -200,41 +219,59 @@ class Receiver:
 
     def _warn_of_settings(self, changes: Iterable[Any], configured: Collection[str]) -> None:
         """Name the settings of libraries that this MPI rank replaces although the script has not visibly set them."""
-        own = dict(current_settings())
+        local_settings = dict(current_settings())
         for kind, name, key, digest, _ in changes:
             is_hidden = kind == "setting" and key[0].partition(".")[0] not in (*configured, *sys.stdlib_module_names)
-            if is_hidden and name in own.keys() - self._taken.keys() and Contents(key, own[name], {}).result != digest:
+            if (
+                is_hidden
+                and name in local_settings.keys() - self._taken.keys()
+                and Contents(key, local_settings[name], {}).result != digest
+            ):
                 self.warnings.append(_TAKES.format(name.removeprefix("the ")))
 
-    def _warn_on_rank(self, kept: list[tuple[_Value, bool]], of_script: Collection[Key]) -> None:
+    def _warn_on_rank(self, rank_values: list[tuple[_Value, bool]], script_keys: Collection[Key]) -> None:
         """Name the values about which this MPI rank and the program disagree, unless the reason is known."""
-        own = []
-        for each, is_certain in kept:
-            is_doubtful = not is_certain or each.key in self._taken  # A second version is a change by the program.
-            own += [each.key] if self._is_new(each.key, each.digest) and is_doubtful and self._differs(each) else []
-        taken = [it for it in self._waiting if it not in self._values and it not in of_script and is_own_module(it[0])]
-        for keys, text in (own, _KEEPS), (taken, _TAKES):
+        retained_keys = []
+        for value, is_certain in rank_values:
+            is_doubtful = not is_certain or value.key in self._taken  # A second version is a change by the program.
+            retained_keys += (
+                [value.key] if self._is_new(value.key, value.digest) and is_doubtful and self._differs(value) else []
+            )
+
+        replaced_keys = [
+            pending_key
+            for pending_key in self._waiting
+            if pending_key not in self._values and pending_key not in script_keys and is_own_module(pending_key[0])
+        ]
+        for keys, text in (retained_keys, _KEEPS), (replaced_keys, _TAKES):
             if keys:
                 self.warnings.append(text.format(", ".join(".".join(key) for key in keys)))
 
     @contextmanager
     def initializing(self) -> Iterator[None]:
-        """Note the values that the initializer changes in this block. They override the program's values for good."""
-        before = self._own_digests()
-        names = vars(self._namespace.module).copy()
+        """Record the values that the initializer changes in this block. They override the program's values for good."""
+        old_digests = self._own_digests()
+        old_globals = vars(self._namespace.module).copy()
         yield
-        self._initialized = {key for key, digest in self._own_digests().items() if digest != before.get(key, digest)}
-        now = vars(self._namespace.module).items()
-        self._namespace.initialized = {name for name, value in now if names.get(name, MISSING) is not value}
+        self._initialized = {
+            key for key, digest in self._own_digests().items() if digest != old_digests.get(key, digest)
+        }
+        new_globals = vars(self._namespace.module).items()
+        self._namespace.initialized = {
+            name for name, value in new_globals if old_globals.get(name, MISSING) is not value
+        }
 
     def _own_digests(self) -> dict[object, bytes]:
-        found: dict[object, Any] = {**{key: value_at(key) for key in self._values}, **dict(current_settings())}
-        return {it: Contents(it if type(it) is tuple else (), found[it], self._homes, True).result for it in found}
+        values: dict[object, Any] = {**{key: value_at(key) for key in self._values}, **dict(current_settings())}
+        return {
+            name: Contents(name if type(name) is tuple else (), values[name], self._homes, True).result
+            for name in values
+        }
 
     def _take_changes(self, changes: Iterable[tuple[str, str, Key, bytes, Any]]) -> None:
-        for kind, name, key, digest, place in changes:
+        for kind, name, key, digest, location in changes:
             if self._is_new(name, digest) and name not in self._initialized:
-                repeat = partial(self._guarded, name, partial(self._repeat, kind, name, key, digest, place))
+                repeat = partial(self._guarded, name, partial(self._repeat, kind, name, key, digest, location))
                 # Django must be set up before models are imported, and other code uses Python's modules unseen.
                 if kind != "setting" and key[0].partition(".")[0] in ("django", *sys.stdlib_module_names):
                     self._import(key[0], [])
@@ -245,13 +282,14 @@ class Receiver:
         self._taken[name] = version
         return is_new
 
-    def _take_surroundings(self, described: Mapping[str, Any]) -> None:
-        if self._is_new("argv", described["argv"]):
-            sys.argv[:] = described["argv"]
+    def _take_surroundings(self, description: Mapping[str, Any]) -> None:
+        if self._is_new("argv", description["argv"]):
+            sys.argv[:] = description["argv"]
+
         originals = self._taken.setdefault("originals", {})
-        variables = described.get("variables", {})
+        variables = description.get("variables", {})
         if OF_SETUP in os.environ:
-            self.warnings += _contested_variables(described.get("early_variables", {}), variables)
+            self.warnings += _contested_variables(description.get("early_variables", {}), variables)
         for name in variables.keys() - originals.keys():
             originals[name] = os.environ.get(name)
         for name, value in {**originals, **variables}.items():
@@ -259,18 +297,19 @@ class Receiver:
                 os.environ.pop(name, None)
                 os.environ.update({} if value is None else {name: value})
                 time.tzset()
-        if "authkey" in described and self._is_new("authkey", key := described["authkey"]):
+
+        if "authkey" in description and self._is_new("authkey", key := description["authkey"]):
             when_imported(
                 "multiprocessing", lambda: setattr(sys.modules["multiprocessing"].current_process(), "authkey", key)
             )
 
-    def _import(self, name: str, early: list[_Value]) -> None:
+    def _import(self, name: str, early_values: list[_Value]) -> None:
         """Import a module, and set the values that later modules may need on import."""
         with suppress(Exception, SystemExit):  # A call that needs the module imports it again, and gets the error.
             import_module(name)
-            for each in early:
-                if len(each.key) == 2 and not each.references and each.digest != ABSENT:
-                    setattr(sys.modules[name], each.key[1], self._load(each.place))
+            for value in early_values:
+                if len(value.key) == 2 and not value.references and value.digest != ABSENT:
+                    setattr(sys.modules[name], value.key[1], self._load(value.place))
 
     def _may_seed(self) -> bool:
         """Return whether this is the one worker that continues the program's random numbers. Others would repeat it."""
@@ -283,14 +322,14 @@ class Receiver:
         return self._is_first
 
     def _differs(self, value: _Value) -> bool:
-        own = Contents(value.key, value_at(value.key), self._homes)
-        is_doubtful = bool(own.kept) and (value.is_replaced or (value.is_seeded and self._may_seed()))
-        return own.result != value.digest or (is_doubtful and not value.is_cache)
+        contents = Contents(value.key, value_at(value.key), self._homes)
+        is_doubtful = bool(contents.kept) and (value.is_replaced or (value.is_seeded and self._may_seed()))
+        return contents.result != value.digest or (is_doubtful and not value.is_cache)
 
     def _take_value(self, key: Key) -> None:
         if (value := self._waiting.pop(key, None)) is not None:
-            for other in value.references:
-                self._take_value(other)
+            for reference in value.references:
+                self._take_value(reference)
             self._guarded(".".join(key), partial(self._set, value), is_quiet=value.is_cache)
 
     def _guarded(self, name: str, action: Callable[[], object], is_quiet: bool = False) -> None:
@@ -303,84 +342,93 @@ class Receiver:
                     str(error) if isinstance(error, _Unfilled) else f"{type(error).__name__} in the worker"
                 )
 
-    def _load(self, place: Any, given: Any = None) -> Any:
-        if isinstance(place, str):
-            raise _Unfilled(f"{place} from pickle")
-        return unpickling.load(self._pickles(place[0])[place[1]], self._namespace, self._fetch, given)
+    def _load(self, location: Any, persistent_objects: Any = None) -> Any:
+        if isinstance(location, str):
+            raise _Unfilled(f"{location} from pickle")
+        return unpickling.load(
+            self._pickles(location[0])[location[1]], self._namespace, self._fetch, persistent_objects
+        )
 
-    def _copy(self, value: _Value, own: Any) -> Any:
+    def _copy(self, value: _Value, local: Any) -> Any:
         """Return the program's version of a value, with the worker's objects where parts of it could not travel."""
-        given = _Given(self._namespace)
-        copy = self._load(value.place, given)
-        if given.gaps:
-            copy = Filler(given.whole, value.is_replaced, value.is_seeded and self._may_seed()).fill(own, copy)
-        if unfilled := [gap.kind for gap in given.gaps.values() if gap.filling is MISSING]:
+        resolver = _Given(self._namespace)
+        copy = self._load(value.place, resolver)
+        if resolver.gaps:
+            copy = Filler(resolver.whole, value.is_replaced, value.is_seeded and self._may_seed()).fill(local, copy)
+        if unfilled := [gap.kind for gap in resolver.gaps.values() if gap.filling is MISSING]:
             raise _Unfilled(f"its {unfilled[0]} cannot be pickled")
         return copy
 
     def _set(self, value: _Value, is_assigned: bool = False) -> None:
         key = value.key
         owner = value_at(value.key[:-1], True)
-        own = value_at(value.key, True)
+        local = value_at(value.key, True)
+
         if key[0] not in sys.modules:
             with suppress(Exception):  # The call gets the error of the import if it needs this value.
-                self._namespace.orphans[key] = self._copy(value, own)
+                self._namespace.orphans[key] = self._copy(value, local)
         elif value.digest == ABSENT:
-            if own is not MISSING:
+            if local is not MISSING:
                 delattr(owner, key[-1])
         else:
-            copy = self._copy(value, own)
+            copy = self._copy(value, local)
             is_library = not is_own_module(key[0])
-            if value.is_cache and key in self._values and self._joins(value, own, copy):
+            if value.is_cache and key in self._values and self._joins(value, local, copy):
                 return
-            is_home = self._homes.get(id(own), key) == key and not any(copy is value_at(it) for it in value.references)
+
+            is_home = self._homes.get(id(local), key) == key and not any(
+                copy is value_at(reference) for reference in value.references
+            )
             is_view = bool(value.references) and type(copy).__name__ == "ndarray"
-            if copy is own or (
+            if copy is local or (
                 not is_view
                 and is_home
                 and not value.is_replaced
-                and update_in_place(own, copy, is_library, holds_data(type(own)))
+                and update_in_place(local, copy, is_library, holds_data(type(local)))
             ):
                 return
+
             if is_library and not is_assigned:  # The library's own code would still use its object in some places.
-                own = self._namespace.orphans.get(key, own)
+                local = self._namespace.orphans.get(key, local)
                 self._namespace.orphans[key] = copy
-                unpickling.replace_inside([vars(self._namespace.module)], unpickling.replacements_for([(own, copy)]))
+                unpickling.replace_inside([vars(self._namespace.module)], unpickling.replacements_for([(local, copy)]))
                 return
+
             setattr(owner, key[-1], copy)
             if is_home:
-                self._replaced[key] = own
+                self._replaced[key] = local
 
-    def _joins(self, value: _Value, own: Any, copy: Any) -> bool:
+    def _joins(self, value: _Value, local: Any, copy: Any) -> bool:
         """Handle a value that both the calls and the program change, and return whether nothing is left to do.
 
         A dictionary takes only the items that the program has changed. A list or a set stays as the calls have left it,
         unless the program assigns to it.
         """
-        if not (isinstance(own, dict) and isinstance(copy, dict)) or value.is_replaced:
-            return isinstance(own, list | set) and not value.is_replaced
-        earlier = self._values[value.key]
-        before = {} if earlier.digest == ABSENT else self._copy(earlier, own)
-        if isinstance(before, dict):
-            for name in {**before, **copy}:
+        if not (isinstance(local, dict) and isinstance(copy, dict)) or value.is_replaced:
+            return isinstance(local, list | set) and not value.is_replaced
+
+        previous = self._values[value.key]
+        previous_copy = {} if previous.digest == ABSENT else self._copy(previous, local)
+        if isinstance(previous_copy, dict):
+            for name in {**previous_copy, **copy}:
                 if (
-                    Contents((), before.get(name, MISSING), {}).result
+                    Contents((), previous_copy.get(name, MISSING), {}).result
                     != Contents((), copy.get(name, MISSING), {}).result
                 ):
-                    own.update({name: copy[name]}) if name in copy else own.pop(name, None)
-        return isinstance(before, dict)
+                    local.update({name: copy[name]}) if name in copy else local.pop(name, None)
+        return isinstance(previous_copy, dict)
 
-    def _repeat(self, kind: str, name: str, key: Key, digest: bytes, place: Any) -> None:
+    def _repeat(self, kind: str, name: str, key: Key, digest: bytes, location: Any) -> None:
         if kind == "setting":
-            SETTINGS[name].restore(sys.modules[key[0]], self._load(place))
+            SETTINGS[name].restore(sys.modules[key[0]], self._load(location))
         elif kind == "call":
-            args, kwargs, decorated = self._copy(_Value(key, digest, place), MISSING)
+            args, kwargs, decorated = self._copy(_Value(key, digest, location), MISSING)
             result = getattr(value_at(key[:-1], True), key[-1])(*args, **kwargs)
             self._taken[key, digest] = args, kwargs, decorated  # A library may hold only weak references to them.
-            for each in decorated:
-                result(each)
+            for function in decorated:
+                result(function)
         elif Contents(key, value_at(key, True), {}).result != digest:
-            self._set(_Value(key, digest, place), is_assigned=True)
+            self._set(_Value(key, digest, location), is_assigned=True)
 
 
 class _Given:
@@ -394,9 +442,10 @@ class _Given:
     def __getitem__(self, pid: Any) -> Any:
         if type(pid) is list:
             return self.gaps.setdefault(pid[0], Gap(*pid[1:]))
+
         if pid not in self._namespace.orphans:
             import_module(pid[0])
-        if (found := self._namespace.orphans.get(pid, value_at(pid))) is MISSING:
+        if (value := self._namespace.orphans.get(pid, value_at(pid))) is MISSING:
             raise _Unfilled(f"the worker lacks {'.'.join(pid)}")
-        self.whole.add(id(found))
-        return found
+        self.whole.add(id(value))
+        return value

@@ -44,9 +44,13 @@ def repetition_warning(generator: str) -> str:
 
 def seeds_of_program() -> dict[str, int]:
     """Return when this program may have seeded each global generator, by package. Unseeded ones are left out."""
-    found = {name: _when(_SEEDING) or LATER for name, it in _generators() if name != "random" and _is_seeded(name, it)}
+    seed_times = {
+        name: _when(_SEEDING) or LATER
+        for name, generator in _generators()
+        if name != "random" and _is_seeded(name, generator)
+    }
     # Python's generator does not show whether it has had a seed.
-    return found | ({"random": when} if (when := _when(rb"(?<!\.random\.)(?<!manual_)" + _SEEDING)) else {})
+    return seed_times | ({"random": when} if (when := _when(rb"(?<!\.random\.)(?<!manual_)" + _SEEDING)) else {})
 
 
 def may_seed_own_generators(when: int = LATER) -> bool:
@@ -55,7 +59,7 @@ def may_seed_own_generators(when: int = LATER) -> bool:
 
 def digest_of_generators(objects: Iterable[Any]) -> bytes:
     """Return the digest of the states of the user's own generators among some objects, or b"" if there are none."""
-    states = [_state(it) for it in objects if is_generator(it) and not global_generator(it)]
+    states = [_state(candidate) for candidate in objects if is_generator(candidate) and not global_generator(candidate)]
     return sha256(b"".join(states)).digest()[:8] if states else b""
 
 
@@ -67,7 +71,7 @@ class Draws:
         self._before: dict[str, bytes] = {}
         self._prepared: dict[str, bool] = {}  # whether each generator has had a seed outside the calls
         # `random.seed` is a bound method, so only a class behind `Random` sees all its calls.
-        members = {"__module__": "random", "__reduce__": lambda it: (random.Random, (), it.getstate())}
+        members = {"__module__": "random", "__reduce__": lambda generator: (random.Random, (), generator.getstate())}
         vars(random)["_inst"].__class__ = type("Random", (random.Random, _NotingSeeds), members)
 
     def begin(self) -> None:
@@ -78,8 +82,8 @@ class Draws:
                 generator.is_seeded = False
             elif name == "numpy" and _is_seeded(name, generator):
                 with suppress(TypeError, ValueError):  # Before NumPy 2, the seed of an earlier call counts too.
-                    bits = generator._bit_generator
-                    bits.__setstate__((bits.state, sys.modules["numpy.random"].SeedSequence(0)))
+                    bit_generator = generator._bit_generator
+                    bit_generator.__setstate__((bit_generator.state, sys.modules["numpy.random"].SeedSequence(0)))
 
     def note_imports(self) -> None:
         """Count the seeds since `begin` as those of the modules that this worker has imported."""
@@ -127,20 +131,23 @@ def _state(generator: Any) -> bytes:
     return pickle.dumps(getattr(generator, "_bit_generator", generator).state)
 
 
-def _when(call: bytes) -> int:
-    return _search(call, len(sys.modules), len(script_texts()))
+def _when(pattern: bytes) -> int:
+    return _search(pattern, len(sys.modules), len(script_texts()))
 
 
 @lru_cache(maxsize=10)
-def _search(call: bytes, modules: int, cells: int) -> int:
-    """Return the latest time at which the user's sources may make a call. The numbers only renew the cache."""
-    own = sources_of({name: it for name, it in loaded_modules().items() if name != "__main__" and is_own_module(name)})
-    found = NEVER
+def _search(pattern: bytes, module_count: int, cell_count: int) -> int:
+    """Return the latest time at which the user's sources may make a matching call. The counts only renew the cache."""
+    sources = sources_of(
+        {name: module for name, module in loaded_modules().items() if name != "__main__" and is_own_module(name)}
+    )
+
+    latest = NEVER
     for text, is_script in [
-        *((fsencode(it), True) for it in script_texts()),
-        *((it.text, False) for it in own.values()),
+        *((fsencode(script), True) for script in script_texts()),
+        *((source.text, False) for source in sources.values()),
     ]:
-        for match in re.finditer(call, text):
-            if b"#" not in (start := text[text.rfind(b"\n", 0, match.start()) + 1 : match.start()]):
-                found = max(found, LATER if is_script or re.match(rb"\s|def ", start) else ON_IMPORT)
-    return found
+        for match in re.finditer(pattern, text):
+            if b"#" not in (line_start := text[text.rfind(b"\n", 0, match.start()) + 1 : match.start()]):
+                latest = max(latest, LATER if is_script or re.match(rb"\s|def ", line_start) else ON_IMPORT)
+    return latest

@@ -52,7 +52,7 @@ from .unrepeated import warn_of_statements
 
 SHORT: Final = 3  # A shared pool gets only this many bytes of each digest, because a value may be a password.
 # A full search is repeated for this many calls after each new function and after each change that only such a search
-# has found. Later it is repeated only after REST times its own duration.
+# has found. Later it is repeated only after `SEARCH_PAUSE_FACTOR` times its own duration.
 EAGER = 8
 REST = 50
 _COMMAND_LINE: Final = frozenset({"argv", "parse_args", "parse_known_args"})
@@ -95,19 +95,21 @@ class StateSender:
         self._eager = 0
         self._search_s = 0.0
         self._parts: tuple[tuple[object, str], dict[str, bytes], frozenset[str]] = (None, ""), {}, frozenset()
-        drivers.update(name for name, it in loaded_modules().items() if getattr(it.__spec__, "_initializing", False))
+        drivers.update(
+            name for name, module in loaded_modules().items() if getattr(module.__spec__, "_initializing", False)
+        )
 
     def update(self, roots: Mapping[object, Any], is_forced: bool = False) -> None:
         """Add the roots of a call, and describe the state again if it may have changed."""
         if not roots.keys() <= self._roots.keys():
-            self._roots.update({mark: it for mark, it in roots.items() if mark not in self._roots})
+            self._roots.update({identity: root for identity, root in roots.items() if identity not in self._roots})
             self._eager = EAGER
         elif not is_forced and self._search_s and self._looks_unchanged():  # `_search_s` is 0 before the first search.
             if not self._eager and time.monotonic() < self._search_s:
                 return
-            before = self.digest
+            old_digest = self.digest
             self._search()
-            self._eager = max(self._eager - 1, 0) if self.digest == before else EAGER * REST
+            self._eager = max(self._eager - 1, 0) if self.digest == old_digest else EAGER * REST
             return
         self._search()
 
@@ -123,31 +125,42 @@ class StateSender:
         self._described = {}
         self._search()
 
-    def parts_of(self, functions: list[Any], mark: object) -> tuple[dict[str, bytes], frozenset[str]]:
-        """Return the digests of the state that these functions can reach, and some names. `mark` is their fingerprint.
+    def parts_of(self, functions: list[Any], fingerprint: object) -> tuple[dict[str, bytes], frozenset[str]]:
+        """Return the digests of the state that these functions can reach, and some names.
 
-        The names are those that are read by the functions that keep something from one call to the next.
+        `fingerprint` identifies the functions. The names are those that are read by the functions that keep something
+        from one call to the next.
         """
-        roots = [it for each in functions for it in _code_in(each)]
-        before = [contents.result for _, contents in self._changes.values()]
-        if not self._has_same_settings() or any(it.kind != SETTING for it, _ in self._changes.values()):
+        roots = [code for function in functions for code in _code_in(function)]
+
+        old_digests = [contents.result for _, contents in self._changes.values()]
+        if not self._has_same_settings() or any(change.kind != SETTING for change, _ in self._changes.values()):
             self._find_changes()
-        is_changed = before != [contents.result for _, contents in self._changes.values()]
-        self.update({id(getattr(it, "__code__", it)): it for it in roots}, is_changed or self._parts[0][0] != mark)
-        if is_changed or self._parts[0] != (mark, self.digest):
+        is_changed = old_digests != [contents.result for _, contents in self._changes.values()]
+        self.update(
+            {id(getattr(root, "__code__", root)): root for root in roots},
+            is_changed or self._parts[0][0] != fingerprint,
+        )
+
+        if is_changed or self._parts[0] != (fingerprint, self.digest):
             reach = reach_of(roots, [])
             libraries = _with_implied(reach)
-            found = self._changes.values() if self._is_sent else ()
-            parts = {_label(it, contents): contents.result for it, contents in found if it.counts_for(libraries)}
+            sent_changes = self._changes.values() if self._is_sent else ()
+            parts = {
+                _label(change, contents): contents.result
+                for change, contents in sent_changes
+                if change.counts_for(libraries)
+            }
             for key, contents in reach.values.items():
                 if not _varies(key):
                     parts[f"the value of {'.'.join(key[1:])} in {key[0]}"] = contents.result
+
             if self._is_sent:
                 for name in _unseen_modules(reach):
                     parts[f"the plugin {name}"] = _digest_of_syntax(sources_of({name: sys.modules[name]})[name].text)
-            if of_script := [cls for cls in reach.subclasses if cls.__module__ == "__main__"]:
-                parts["the subclasses in the script"] = Contents((), of_script, {}).result
-            self._parts = (mark, self.digest), parts, frozenset(Reach(reach.remembering, (), True).names)
+            if script_classes := [cls for cls in reach.subclasses if cls.__module__ == "__main__"]:
+                parts["the subclasses in the script"] = Contents((), script_classes, {}).result
+            self._parts = (fingerprint, self.digest), parts, frozenset(Reach(reach.remembering, (), True).names)
         return self._parts[1:]
 
     def _has_same_settings(self) -> bool:
@@ -158,7 +171,7 @@ class StateSender:
     def _looks_unchanged(self) -> bool:
         try:
             return self._watched == self._copies and (
-                not self._arrays or all(it.tobytes() == old for it, old in self._arrays)
+                not self._arrays or all(array.tobytes() == old_bytes for array, old_bytes in self._arrays)
             )
         except Exception:  # Only a new object is compared with `==`, which can raise anything.
             return False
@@ -168,65 +181,84 @@ class StateSender:
         assigned = _assigned()
         for _ in range(2):  # The arguments of setters refer to the objects of the reached modules.
             self._find_changes()
-            modules = self.modules
+            old_modules = self.modules
             self.modules = (reach := self._reach(assigned)).modules
-            if modules == self.modules or not any(it.kind == CALL for it, _ in self._changes.values()):
+            if old_modules == self.modules or not any(change.kind == CALL for change, _ in self._changes.values()):
                 break
-        described = self._with_values(reach, assigned) if self._is_sent else self._with_digests(reach, assigned)
+
+        description = self._with_values(reach, assigned) if self._is_sent else self._with_digests(reach, assigned)
         if self._unstored:
             digest = self._store(msgpack.packb([packed for _, packed in self._unstored]))
-            for index, (place, _) in enumerate(self._unstored):
-                place += digest, index
+            for index, (location, _) in enumerate(self._unstored):
+                location += digest, index
             self._unstored = []
-        if described != self._described:
-            self.digest = self._store(msgpack.packb(described, unicode_errors="surrogateescape")) if described else ""
-            self._described = described
+
+        if description != self._described:
+            self.digest = (
+                self._store(msgpack.packb(description, unicode_errors="surrogateescape")) if description else ""
+            )
+            self._described = description
+
         self._watch(reach)
-        warn_of_statements(reach.names | {getattr(it, "__name__", "") for it in self._roots.values()})
+        warn_of_statements(reach.names | {getattr(root, "__name__", "") for root in self._roots.values()})
         self._search_s = (now_s := time.monotonic()) + REST * (now_s - start_s)
 
     def _reach(self, assigned: set[Key]) -> Reach:
-        roots = [it[:2] if type(it) is tuple else it for it in self._roots.values()]
+        roots = [root[:2] if type(root) is tuple else root for root in self._roots.values()]
         roots = [root for root in roots if type(root) is not tuple or not is_covered(root)]
-        roots += [each for _, contents in self._changes.values() for each in contents.code] if self._is_sent else []
+        roots += [code for _, contents in self._changes.values() for code in contents.code] if self._is_sent else []
         reach = reach_of(roots, self.modules)
+
         if self._is_sent and assigned - reach.values.keys():  # A module may need these values while it is imported.
             sources = sources_of({name: sys.modules[name] for name in reach.modules if is_own_module(name)})
             imported = {name for source in sources.values() for name in imports_in(source.text)}
-            more = [key for key in assigned - reach.values.keys() if len(key) == 2 and key[0].split(".")[0] in imported]
-            more = [key for key in more if isinstance(value_at(key), str | int | float | os.PathLike | dict)]
-            reach = reach_of([*roots, *sorted(more)], reach.modules) if more else reach
+            extra_keys = [
+                key for key in assigned - reach.values.keys() if len(key) == 2 and key[0].split(".")[0] in imported
+            ]
+            extra_keys = [
+                key for key in extra_keys if isinstance(value_at(key), str | int | float | os.PathLike | dict)
+            ]
+            reach = reach_of([*roots, *sorted(extra_keys)], reach.modules) if extra_keys else reach
         return reach
 
     def _find_changes(self) -> None:
-        before = self._changes
+        old_changes = self._changes
         self._changes = {}
         for change in changes():
             contents = None
             homes = homes_in(self.modules) if change.kind == CALL else {}
             with suppress(Exception):  # Comparing values can raise anything.
-                if change.kind == SETTING and before[change.name][0].value == change.value:
-                    contents = before[change.name][1]
+                if change.kind == SETTING and old_changes[change.name][0].value == change.value:
+                    contents = old_changes[change.name][1]
             self._changes[change.name] = change, contents or Contents(change.key, change.value, homes)
 
     def _watch(self, reach: Reach) -> None:
         """Copy the small containers, so that one comparison finds most changes."""
         owners = [value_at(key) for key in {key[:-1] for key in reach.values}]
-        found = [sys.argv, warnings.filters, vars(os.environ)["_data"]] if self._is_sent else []
-        found += [vars(owner) for owner in owners if issubclass(type(owner), type | ModuleType)]
-        found += sorted((it for contents in reach.values.values() for it in contents.containers), key=_size)
+        containers = [sys.argv, warnings.filters, vars(os.environ)["_data"]] if self._is_sent else []
+        containers += [vars(owner) for owner in owners if issubclass(type(owner), type | ModuleType)]
+        containers += sorted(
+            (container for contents in reach.values.values() for container in contents.containers), key=_size
+        )
+
         self._watched = []
         self._arrays = []
-        room = 2 * WATCHED_MAX
-        for each in found:
-            if (room := room - 1 - _size(each)) < 0:
+        budget = 2 * WATCHED_MAX
+        for container in containers:
+            if (budget := budget - 1 - _size(container)) < 0:
                 break
-            if _is_array(each):
-                self._arrays.append((each, each.tobytes()))
+            if _is_array(container):
+                self._arrays.append((container, container.tobytes()))
             else:
-                self._watched.append(each)
+                self._watched.append(container)
+
         self._copies = [
-            [*it] if isinstance(it, list) else {*it} if isinstance(it, set) else {**it} for it in self._watched
+            [*container]
+            if isinstance(container, list)
+            else {*container}
+            if isinstance(container, set)
+            else {**container}
+            for container in self._watched
         ]
 
     def _with_digests(self, reach: Reach, assigned: set[Key]) -> dict[str, Any]:
@@ -235,9 +267,11 @@ class StateSender:
                 "calls on a shared pool see no command-line arguments in sys.argv: pass the values as arguments, "
                 "or write Executor(state=True) if the pool's users may see them"
             )
-        keys = [it for it in reach.values if is_own_module(it[0]) and it[-1] not in reach.written]
-        keys = [it for it in keys if it in assigned or not _varies(it)]
+
+        keys = [key for key in reach.values if is_own_module(key[0]) and key[-1] not in reach.written]
+        keys = [key for key in keys if key in assigned or not _varies(key)]
         values = [[key, reach.values[key].result[:SHORT]] for key in keys]
+
         libraries = _with_implied(reach)
         configured = {key[0].partition(".")[0] for key in (*assigned_keys(), *(key for key, _ in setter_calls()))}
         for change, contents in self._changes.values():
@@ -247,9 +281,10 @@ class StateSender:
             is_compared = is_set or (change.kind == VALUE and CALLED not in change.key)
             if is_compared and change.counts_for(libraries):
                 values.append([change.key if change.kind == VALUE else change.name, contents.result[:SHORT]])
-        of_ranks = [(key, True) for key in keys if key not in assigned and is_of_rank(key)]
-        described = {"digests": values, "of_ranks": of_ranks, "modules": reach.modules, "reuses": self.reuses}
-        return described if values else {}
+
+        rank_keys = [(key, True) for key in keys if key not in assigned and is_of_rank(key)]
+        description = {"digests": values, "of_ranks": rank_keys, "modules": reach.modules, "reuses": self.reuses}
+        return description if values else {}
 
     def _with_values(self, reach: Reach, assigned: set[Key]) -> dict[str, Any]:
         seeded = set() if self.reuses else seeds_at_top_level()
@@ -260,15 +295,17 @@ class StateSender:
                     f"each worker opens {'.'.join(key)} again, so they may overwrite each other's output: "
                     "return the values and write them in the script"
                 )
-            is_assigned = any(it[: len(key)] == key for it in assigned)
+
+            is_assigned = any(assigned_key[: len(key)] == key for assigned_key in assigned)
             if is_assigned or key[1] not in assignments_in(key[0]).of_process:
                 is_seeded = key[0].partition(".")[0] in seeded and any(map(is_generator, contents.kept.values()))
                 is_cache = key[-1] in reach.written
                 flags = [key in assigned and is_own_module(key[0]), is_seeded, is_cache]
                 version = self._version(key, contents) if is_assigned and not is_cache else b""
-                place = self._pickle((key, version), contents)
-                values.append([key, contents.result + version, place, [*contents.references.values()], *flags])
-        described = {
+                location = self._pickle((key, version), contents)
+                values.append([key, contents.result + version, location, [*contents.references.values()], *flags])
+
+        description = {
             "values": values,
             "changes": [*self._pickled_changes(reach)],
             "modules": reach.modules,
@@ -277,29 +314,33 @@ class StateSender:
             "argv": [*map(str, sys.argv)],
             "reuses": self.reuses,
         }
+
         if self.reuses or self._has_mpi_calls:
-            described["seeded"] = seeds_of_program()
-            states = ((key, digest_of_generators(it.kept.values())) for key, it in reach.values.items())
-            described["generators"] = [it for it in states if it[1] and may_seed_own_generators()]
+            description["seeded"] = seeds_of_program()
+            states = ((key, digest_of_generators(contents.kept.values())) for key, contents in reach.values.items())
+            description["generators"] = [state for state in states if state[1] and may_seed_own_generators()]
         if self._has_mpi_calls:
-            described["of_ranks"] = [*kept_by_ranks(reach.values).items()]
-            described["of_script"] = changed_by_script(reach.values)
-            described["around_ranks"] = surroundings_of_ranks()
+            description["of_ranks"] = [*kept_by_ranks(reach.values).items()]
+            description["of_script"] = changed_by_script(reach.values)
+            description["around_ranks"] = surroundings_of_ranks()
+
         if self._inherited is not None:
-            now = dict(os.environ)
-            before = self._inherited
-            self.variables.update(it for it in {*now, *before} if now.get(it) != before.get(it))
-            described["variables"] = {it: now.get(it) for it in sorted(self.variables)}
-            described["early_variables"] = self._early_variables
-            described["seeds"] = self._described.get("seeds") or _global_seeds(seeded)
+            environment = dict(os.environ)
+            inherited = self._inherited
+            self.variables.update(
+                name for name in {*environment, *inherited} if environment.get(name) != inherited.get(name)
+            )
+            description["variables"] = {name: environment.get(name) for name in sorted(self.variables)}
+            description["early_variables"] = self._early_variables
+            description["seeds"] = self._described.get("seeds") or _global_seeds(seeded)
             if (process := sys.modules.get("multiprocessing.process")) is not None:
-                described["authkey"] = bytes(process.current_process().authkey)
-        return described
+                description["authkey"] = bytes(process.current_process().authkey)
+        return description
 
     def _version(self, key: Key, contents: Contents) -> bytes:
         """Return bytes that change when the script replaces a generator or a connection, which no digest shows."""
-        before, count = self._kept.get(key, (contents.kept, 0))
-        self._kept[key] = contents.kept, count + (before.keys() != contents.kept.keys())
+        old_objects, count = self._kept.get(key, (contents.kept, 0))
+        self._kept[key] = contents.kept, count + (old_objects.keys() != contents.kept.keys())
         return b"%d" % self._kept[key][1] if self._kept[key][1] else b""
 
     def _pickled_changes(self, reach: Reach) -> Iterable[list[Any]]:
@@ -310,23 +351,23 @@ class StateSender:
                 warn_once(f"the workers do not repeat {name}: if the calls need it, move it into an initializer")
 
     def _pickle(self, name: object, contents: Contents) -> Any:
-        """Return the list that will hold the place of a value's pickle, or a string that says why there is none."""
+        """Return the list that will hold the location of a value's pickle, or a string that says why there is none."""
         if (name, contents.result) not in self._pickles:
             from ..objects.pickling import Findings  # imported here because cloudpickle is slow to import
             from .packing import pickled
 
-            place: Any = []
+            location: Any = []
             if contents.result != ABSENT:
                 findings = Findings(self._inherited is None, True, True)
                 try:
                     data, buffers, _ = pickled(contents, findings)
                 except Exception as error:  # Pickling runs user code, which can raise anything.
-                    place = type(error).__name__
+                    location = type(error).__name__
                 else:
                     stored = data if len(data) < LARGE_BYTES else self._store(data)
-                    self._unstored.append((place, [stored, [*map(self._store, buffers)], []]))
+                    self._unstored.append((location, [stored, [*map(self._store, buffers)], []]))
                     self.has_code |= findings.has_code
-            self._pickles[name, contents.result] = place
+            self._pickles[name, contents.result] = location
         return self._pickles[name, contents.result]
 
 
@@ -350,37 +391,37 @@ def _label(change: Change, contents: Contents) -> str:
 
 def _assigned() -> set[Key]:
     """Return the keys that the script assigns to, directly or through a function of one of the user's modules."""
-    found = {key for key in assigned_keys() if is_importable(key[0])}
+    keys = {key for key in assigned_keys() if is_importable(key[0])}
     for key in called_keys():
         if is_importable(key[0]) and type(function := value_at(key)) is FunctionType:
-            found.update((function.__globals__["__name__"], name) for name in uses_of(function.__code__).rebound)
-    return found
+            keys.update((function.__globals__["__name__"], name) for name in uses_of(function.__code__).rebound)
+    return keys
 
 
 def _varies(key: Key) -> bool:
     """Return whether a value differs between processes or runs, unless the script sets it."""
-    found = assignments_in(key[0])
-    return key[1] in found.of_process | found.of_moment
+    assignments = assignments_in(key[0])
+    return key[1] in assignments.of_process | assignments.of_moment
 
 
 def _with_implied(reach: Reach) -> set[str]:
     """Return the libraries that the reached code uses, with those that these libraries are known to use for it."""
     sources = sources_of({name: sys.modules[name] for name in reach.modules if is_own_module(name)})
     imported = {name for source in sources.values() for name in imports_in(source.text)}
-    plots = "seaborn" in reach.libraries or not reach.names.isdisjoint({"plot", "hist", "savefig"})
-    return reach.libraries | imported | ({"matplotlib"} if plots else set())
+    has_plots = "seaborn" in reach.libraries or not reach.names.isdisjoint({"plot", "hist", "savefig"})
+    return reach.libraries | imported | ({"matplotlib"} if has_plots else set())
 
 
 def _plugins() -> list[str]:
     """Return the modules that the script imports for what they register or patch."""
     imported, unused = imported_modules()
-    own = sources_of({name: sys.modules[name] for name in imported if is_importable(name)})
+    sources = sources_of({name: sys.modules[name] for name in imported if is_importable(name)})
     return [
         name
         for name in imported
         if name not in drivers
         and name.partition(".")[0] not in _NOT_IMPORTED | sys.stdlib_module_names
-        and (name in unused or (name in own and _PLUGIN.search(own[name].text)))
+        and (name in unused or (name in sources and _PLUGIN.search(sources[name].text)))
     ]
 
 
@@ -411,8 +452,10 @@ def _seeds(module: str, package: str) -> bool:
 
 def _global_seeds(seeded: set[str]) -> list[list[Any]]:
     """Return the states of the global generators that the script has seeded."""
-    found = []
+    states = []
     for package, module, read, restore in _GLOBAL_STATES:
-        if module in sys.modules and (package in seeded or any(_seeds(it, package) for it in seeded)):
-            found.append([module, restore, pickle.dumps(getattr(sys.modules[module], read)())])
-    return found
+        if module in sys.modules and (
+            package in seeded or any(_seeds(seeded_module, package) for seeded_module in seeded)
+        ):
+            states.append([module, restore, pickle.dumps(getattr(sys.modules[module], read)())])
+    return states

@@ -37,13 +37,15 @@ def warn_of_statements(repeated: Collection[str]) -> None:
     """Warn once for each library. `repeated` has the names that the calls and their initializer use."""
     texts = script_texts()
     main = attributes_of(sys.modules.get("__main__"))
-    places = [(text, "<module>", sys.maxsize) for text in texts[:-1]]
+    positions = [(text, "<module>", sys.maxsize) for text in texts[:-1]]
+
     frame = sys._current_frames().get(threading.main_thread().ident or 0)
     while frame is not None:
         if frame.f_globals is main:
-            places.append((texts[-1], frame.f_code.co_name, frame.f_lineno or 0))
+            positions.append((texts[-1], frame.f_code.co_name, frame.f_lineno or 0))
         frame = frame.f_back
-    for key, call in (found for place in places for found in _statements(*place)):
+
+    for key, call in (statement for position in positions for statement in _statements(*position)):
         if (package := key[0].partition(".")[0]) not in _warned and key[-1] not in repeated:
             _warned.add(package)
             warn(
@@ -58,9 +60,12 @@ def _statements(text: str | bytes, function: str, line: int) -> list[tuple[Key, 
         scope: ast.AST = ast.parse(text)
     except (SyntaxError, ValueError):  # A cell with a mistake has not run.
         return []
+
     if function != "<module>":
-        found = (it for it in ast.walk(scope) if isinstance(it, ast.FunctionDef | ast.AsyncFunctionDef))
-        scope = next((it for it in found if it.name == function and it.lineno <= line <= _end(it)), ast.Pass())
+        functions = (node for node in ast.walk(scope) if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef))
+        scope = next(
+            (node for node in functions if node.name == function and node.lineno <= line <= _end(node)), ast.Pass()
+        )
     return [(key, call) for call in _calls(scope, line) if (key := _configured(call))]
 
 
@@ -75,8 +80,8 @@ def _calls(scope: ast.AST, line: int) -> Iterator[ast.Call]:
             if not (isinstance(scope, ast.Module) and SETTER.fullmatch("".join(dotted(node.value.func)[-1:]))):
                 yield node.value
         elif isinstance(node, ast.With) and node.lineno < line <= _end(node):
-            contexts = (it.context_expr for it in node.items if it.optional_vars is None)
-            yield from (it for it in contexts if isinstance(it, ast.Call))
+            contexts = (item.context_expr for item in node.items if item.optional_vars is None)
+            yield from (context for context in contexts if isinstance(context, ast.Call))
 
 
 def _configured(call: ast.Call) -> Key | None:
@@ -89,7 +94,12 @@ def _configured(call: ast.Call) -> Key | None:
         return None
     if SETTER.fullmatch(key[-1]):
         return key
+
     # A function that gets one of the script's objects probably works on that object.
-    given = (it.id for part in (*call.args, *call.keywords) for it in ast.walk(part) if isinstance(it, ast.Name))
-    is_plain = all(issubclass(type(value_at(("__main__", it))), (*ATOMS, *_IMPORTED, os.PathLike)) for it in given)
-    return key if is_plain and all(it.module != package for it in SETTINGS.values()) else None
+    argument_names = (
+        node.id for part in (*call.args, *call.keywords) for node in ast.walk(part) if isinstance(node, ast.Name)
+    )
+    has_simple_arguments = all(
+        issubclass(type(value_at(("__main__", name))), (*ATOMS, *_IMPORTED, os.PathLike)) for name in argument_names
+    )
+    return key if has_simple_arguments and all(setting.module != package for setting in SETTINGS.values()) else None

@@ -93,12 +93,13 @@ class Application:
 
 def processes(module: ModuleType) -> list[Marked]:
     """Return the processes to simulate: the `@process` functions, and workers for the tasks. Raises InvalidArgument."""
-    found = marked(module, Role.PROCESS)
+    functions = marked(module, Role.PROCESS)
     queues: dict[str, list[Task[..., Any]]] = {}
     for task in {id(value): value for value in vars(module).values() if isinstance(value, Task)}.values():
         queues.setdefault(task.queue, []).append(task)
-    found += [Marked(queue, worker(queue, tasks), WORKERS) for queue, tasks in queues.items()]
-    if not found:
+    functions += [Marked(queue, worker(queue, tasks), WORKERS) for queue, tasks in queues.items()]
+
+    if not functions:
         raise InvalidArgument(
             f"{module.__name__} has nothing to simulate",
             "write @penstock.testing.process above the main function of each process, and @penstock.task above tasks",
@@ -107,18 +108,20 @@ def processes(module: ModuleType) -> list[Marked]:
         raise InvalidArgument(
             f"{module.__name__} has no invariant", "write @penstock.testing.invariant above a function that asserts one"
         )
-    return found
+    return functions
 
 
 def worker(queue: str, tasks: Sequence[Task[..., Any]]) -> Callable[[], None]:
     """Return a function that acts as a pool with one rank for these tasks."""
-    chosen = tasks_for(queue, tasks, (), False)
+    queue_tasks = tasks_for(queue, tasks, (), False)
 
     def work() -> None:
         with connect(name=queue) as client:
-            prepare_queues(client, {queue: chosen})
-            with Worker(client, origin_of(client, []), {queue: chosen}, time.monotonic, namespace={}) as running:
-                running.run_ready(queue, None, EndlessSource(client, {queue: None}, WAIT_S))
+            prepare_queues(client, {queue: queue_tasks})
+            with Worker(
+                client, origin_of(client, []), {queue: queue_tasks}, time.monotonic, namespace={}
+            ) as task_worker:
+                task_worker.run_ready(queue, None, EndlessSource(client, {queue: None}, WAIT_S))
 
     return work
 
@@ -127,6 +130,6 @@ class EndlessSource(QueueSource):
     """A job source that waits until a job is available."""
 
     def take(self, count: int, timeout_s: float) -> Sequence[Message]:
-        while not (found := super().take(count, WAIT_S)):
+        while not (messages := super().take(count, WAIT_S)):
             pass
-        return found
+        return messages

@@ -61,7 +61,7 @@ class SimulatedSocket:
     @property
     def readable(self) -> list[int]:
         """The file descriptors that an event loop would find readable."""
-        return [fd for fd, box in zip(self.fds, (self.replies, self._events), strict=True) if box]
+        return [fd for fd, pending in zip(self.fds, (self.replies, self._events), strict=True) if pending]
 
     def send(self, frames: list[bytes]) -> None:
         if not self.stands:
@@ -156,20 +156,20 @@ class InWorld(BaseConnection):
         world = self.process.world
         args = request.args
         thread = here.thread
-        then = request.then
+        callback = request.then
         if request.op == "pull":
             world.note_pull([args["queue"]] if "queue" in args else [queue for queue, *_ in args["queues"]])
 
-        def answered(request: Request) -> None:
+        def on_reply(request: Request) -> None:
             world.story.answer(self.process.name, request)
             if _has_changed(request):
                 world.note_change()
             elif thread is not None and (request.error is None or not request.error.retryable):
                 thread.count(f"{request.op} {args}", world.monotonic_ms, world.changed_ms)
-            if then is not None:
-                then(request)
+            if callback is not None:
+                callback(request)
 
-        request.then = answered
+        request.then = on_reply
 
     # -- called by the scheduler ------------------------------------------------------------------------------------
 

@@ -29,8 +29,8 @@ class Selector(selectors.SelectSelector):
         return [(self.get_key(fd), selectors.EVENT_READ) for fd in self._readable()]
 
     def _readable(self) -> list[int]:
-        known = self.get_map()
-        return [fd for each in self._process.connections for fd in each.readable if fd in known]
+        registered = self.get_map()
+        return [fd for connection in self._process.connections for fd in connection.readable if fd in registered]
 
 
 class EventLoop(asyncio.SelectorEventLoop):

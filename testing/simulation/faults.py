@@ -65,11 +65,11 @@ class Faults:
 
         The fault has one of the `possible` types.
         """
-        place = f"{process}@{call}"
+        location = f"{process}@{call}"
         if self._only is not None:
-            if place not in self._only:
+            if location not in self._only:
                 return None
-            kind = self._only[place]
+            kind = self._only[location]
         else:
             if not self._left or call < self._next.setdefault(process, self._gap(process, 0)):
                 return None
@@ -80,18 +80,19 @@ class Faults:
             self._left -= 1
             weights = [WEIGHTS.get(kind, 1) for kind in kinds]
             kind = Random(self._dice(process, call, 1)).choices(kinds, weights)[0]
-        self._happened.append(f"{place}={kind.name}")
+
+        self._happened.append(f"{location}={kind.name}")
         return Fault(kind, Random(self._dice(process, call, 4)))
 
     def delay_ms(self, process: str, call: int) -> int:
         """Return how many milliseconds to delay a process's `call`-th call to Penstock."""
         if not self.delays:
             return 0
-        dice = self._dice(process, call, 2)
-        if dice % DELAY_RATE:
+        roll = self._dice(process, call, 2)
+        if roll % DELAY_RATE:
             return 0
-        dice //= DELAY_RATE
-        return 1 + (dice >> 4) % (2_000 if dice % 16 == 0 else 20)
+        roll //= DELAY_RATE
+        return 1 + (roll >> 4) % (2_000 if roll % 16 == 0 else 20)
 
     def rank(self, process: str, call: int) -> int:
         """Return a scheduling priority. Of all runnable threads, the thread with the lowest value runs next."""
@@ -112,10 +113,10 @@ class Faults:
 
 def _parsed(name: str) -> tuple[str, Kind]:
     """Split a fault's name, such as `shop-1@17=kill_worker`, into its location and type. Raises InvalidArgument."""
-    place, _, kind = name.rpartition("=")
-    if "@" not in place or kind not in Kind.__members__:
+    location, _, kind = name.rpartition("=")
+    if "@" not in location or kind not in Kind.__members__:
         raise InvalidArgument(f"there is no fault {name!r}", "copy the whole seed that the failure has named")
-    return place, Kind[kind]
+    return location, Kind[kind]
 
 
 def named(names: Collection[str]) -> frozenset[Kind]:

@@ -69,7 +69,7 @@ def process(function: F | None = None, /, *, copies: int = 1) -> F | Callable[[F
     if type(copies) is not int or not 0 < copies <= COPIES_MAX:
         raise InvalidArgument(f"copies is {copies!r}", f"give a number from 1 to {COPIES_MAX}")
     mark = Mark(Role.PROCESS, copies)
-    return (lambda later: _marked(later, mark)) if function is None else _marked(function, mark)
+    return (lambda decorated: _marked(decorated, mark)) if function is None else _marked(function, mark)
 
 
 def invariant(function: F) -> F:
@@ -89,8 +89,8 @@ def _marked(function: F, mark: Mark) -> F:
 
 def marked(module: ModuleType, role: Role) -> list[Marked]:
     """Return the functions of a module that have this role, in the order of their definition."""
-    found = {id(value): value for value in vars(module).values() if isinstance(getattr(value, NAME, None), Mark)}
-    marks = [(value, getattr(value, NAME)) for value in found.values()]
+    functions = {id(value): value for value in vars(module).values() if isinstance(getattr(value, NAME, None), Mark)}
+    marks = [(value, getattr(value, NAME)) for value in functions.values()]
     return [Marked(value.__name__, _plain(value), mark.copies) for value, mark in marks if mark.role is role]
 
 

@@ -46,10 +46,10 @@ real_signal = signal.signal
 def _inside(simulated: Callable[..., Any], real: Callable[..., Any]) -> Callable[..., Any]:
     """Return a function that calls `simulated(world, ...)` inside a simulation, and `real(...)` outside."""
 
-    def either(*args: Any, **options: Any) -> Any:
+    def dispatch(*args: Any, **options: Any) -> Any:
         return real(*args, **options) if here.world is None else simulated(here.world, *args, **options)
 
-    return either
+    return dispatch
 
 
 def _sleep(world: World, seconds: float) -> None:
@@ -111,17 +111,22 @@ def simulated(world: World) -> Iterator[None]:
     # A module that was first imported under the patches would keep simulated locks.
     for name in dir(penstock):
         getattr(penstock, name)
-    monotonic = _inside(lambda w: w.monotonic_ms / 1000, time.monotonic)
-    places: list[tuple[Any, str, Any]] = [
-        (time, "time", _inside(lambda w: (w.monotonic_ms + WALL_MS) / 1000, time.time)),
-        (time, "time_ns", _inside(lambda w: (w.monotonic_ms + WALL_MS) * 1_000_000, time.time_ns)),
+
+    monotonic = _inside(lambda simulation: simulation.monotonic_ms / 1000, time.monotonic)
+    patches: list[tuple[Any, str, Any]] = [
+        (time, "time", _inside(lambda simulation: (simulation.monotonic_ms + WALL_MS) / 1000, time.time)),
+        (time, "time_ns", _inside(lambda simulation: (simulation.monotonic_ms + WALL_MS) * 1_000_000, time.time_ns)),
         (time, "monotonic", monotonic),
-        (time, "monotonic_ns", _inside(lambda w: w.monotonic_ms * 1_000_000, time.monotonic_ns)),
-        (time, "perf_counter", _inside(lambda w: w.monotonic_ms / 1000, time.perf_counter)),
+        (time, "monotonic_ns", _inside(lambda simulation: simulation.monotonic_ms * 1_000_000, time.monotonic_ns)),
+        (time, "perf_counter", _inside(lambda simulation: simulation.monotonic_ms / 1000, time.perf_counter)),
         (time, "sleep", _inside(_sleep, time.sleep)),
-        (os, "getpid", _inside(lambda w: real_getpid() if here.process is None else here.process.pid, os.getpid)),
-        (os, "urandom", _inside(lambda w, size: w.random.randbytes(size), os.urandom)),
-        (random, "_urandom", _inside(lambda w, size: w.random.randbytes(size), os.urandom)),
+        (
+            os,
+            "getpid",
+            _inside(lambda simulation: real_getpid() if here.process is None else here.process.pid, os.getpid),
+        ),
+        (os, "urandom", _inside(lambda simulation, size: simulation.random.randbytes(size), os.urandom)),
+        (random, "_urandom", _inside(lambda simulation, size: simulation.random.randbytes(size), os.urandom)),
         (random, "Random", _Random),
         (threading.Thread, "start", lambda thread: _inside(_start, start_thread)(thread)),
         (threading, "Lock", Lock),
@@ -130,7 +135,7 @@ def simulated(world: World) -> Iterator[None]:
         (threading, "_time", monotonic),
         (queue, "time", monotonic),
         (queue, "SimpleQueue", queue._PySimpleQueue),  # type: ignore[attr-defined]  # made of locks
-        (logging.Logger, "callHandlers", lambda *given: _inside(_log, real_call_handlers)(*given)),
+        (logging.Logger, "callHandlers", lambda *args: _inside(_log, real_call_handlers)(*args)),
         (signal, "signal", _inside(_signal, real_signal)),
         (builtins, "print", _inside(_print, real_print)),
         (connection, "Connection", SimulatedConnection),
@@ -142,12 +147,13 @@ def simulated(world: World) -> Iterator[None]:
         (at_exit, "unfinished", set()),  # Keep simulated producers out of the set that the real exit handler flushes.
         (io_loop, "NodeSocket", lambda process, endpoint, *_: SimulatedSocket(process, endpoint)),
     ]
-    state = random.getstate()
+
+    random_state = random.getstate()
     random.seed(world.random.getrandbits(64))
     try:
         with ExitStack() as stack:
-            for place, name, replacement in places:
-                stack.enter_context(patch.object(place, name, replacement))
+            for owner, name, replacement in patches:
+                stack.enter_context(patch.object(owner, name, replacement))
             yield
     finally:
-        random.setstate(state)
+        random.setstate(random_state)

@@ -118,14 +118,14 @@ def _single(error: Exception) -> Exception:
     """Pick one exception from an ExceptionGroup, preferring an exception that is not a Penstock error."""
     if not isinstance(error, ExceptionGroup):
         return error
-    found = [_single(each) for each in error.exceptions]
-    return next((each for each in found if not isinstance(each, PenstockError)), found[0])
+    errors = [_single(member) for member in error.exceptions]
+    return next((candidate for candidate in errors if not isinstance(candidate, PenstockError)), errors[0])
 
 
 class Process:
     """A simulated process that runs `function`, and restarts it after a kill or a Penstock error.
 
-    The process is over when the function returns. With `is_spared`, it suffers no faults.
+    The process is finished when the function returns. With `is_spared`, it suffers no faults.
     """
 
     def __init__(self, world: World, name: str, function: Callable[[], None], is_spared: bool = False) -> None:
@@ -162,6 +162,7 @@ class Process:
         """
         if self.is_over:
             return False
+
         now_ms = self.world.monotonic_ms
         if self.is_cut or now_ms < self._still_ms or not self._main.has_begun or self.able(now_ms):
             return True
@@ -179,9 +180,9 @@ class Process:
 
     def due_ms(self) -> int | None:
         """Return the next time at which the process has something to do, or None if it only waits for input."""
-        due = [connection.due_ms for connection in self.connections]
-        due += [thread.wake_ms for thread in self.threads if thread.wake_ms is not None]
-        return max(min(due), self._still_ms) if due else None
+        due_times = [connection.due_ms for connection in self.connections]
+        due_times += [thread.wake_ms for thread in self.threads if thread.wake_ms is not None]
+        return max(min(due_times), self._still_ms) if due_times else None
 
     def turn_connections(self, now_ms: int) -> None:
         """Send and receive on the connections that are due, as a client's background thread would."""
@@ -198,6 +199,7 @@ class Process:
         thread.go_on()
         if not thread.is_over:
             return
+
         self.threads.remove(thread)
         error = None if thread.error is None else _single(thread.error)
         if isinstance(error, PenstockError) and not (self.is_spared or isinstance(error, NotSimulated)):
@@ -205,9 +207,12 @@ class Process:
         elif error is not None:
             self._finish()
             raise error
+
         # The process exits once its main thread has finished and the other threads are daemons or wait forever, as idle
         # executor threads do.
-        if self._main.is_over and all(each.is_daemon or each.wake_ms is None for each in self.threads):
+        if self._main.is_over and all(
+            other_thread.is_daemon or other_thread.wake_ms is None for other_thread in self.threads
+        ):
             self._finish()
 
     def _fail(self, thread: Thread, error: PenstockError) -> None:
@@ -267,10 +272,12 @@ class Process:
             thread.pause()
         if thread is None or self.world.current is not self or self.is_spared:
             return
+
         thread.calls += 1
         fault = self.world.faults.at(thread.name, thread.calls)
         if fault is not None:
             self._suffer(fault)
+
         delay_ms = self.world.faults.delay_ms(thread.name, thread.calls) or int(thread.calls % CALLS_PER_MS == 0)
         if delay_ms:
             thread.pause_until(self.world.monotonic_ms + delay_ms, is_delayed=True)
@@ -285,6 +292,7 @@ class Process:
             frame.f_code.co_filename, frame.f_globals.get("__name__", "")
         ):
             return
+
         thread = current_thread()
         name = frame.f_code.co_name
         flags = frame.f_code.co_flags
@@ -292,15 +300,16 @@ class Process:
             thread.spares += 1 if event == "call" else -1
         if thread.spares or thread.is_ending or self.world.current is not self:
             return
+
         thread.functions += 1
         if fault := self.world.faults.at(f"{thread.name}.code", thread.functions, KILLS):
             if flags & PAUSES:
-                where = "in"
+                position = "in"
             elif event == "call":
-                where = "before"
+                position = "before"
             else:
-                where = "after"
-            self._die(fault.random, f" {where} {name}()")
+                position = "after"
+            self._die(fault.random, f" {position} {name}()")
 
     def sleep(self, seconds: float) -> None:
         """Sleep in simulated time. Programs use sleeps to represent work, so faults can happen during them."""
@@ -347,10 +356,10 @@ class Process:
             case Kind.kill_worker:
                 self._die(random)
             case Kind.expire_lease:
-                still_ms = random.choice(STANDSTILLS_MS)
-                tell(self.name, f"* stands still for {still_ms // 1000} s")
-                world.note_fault(still_ms)
-                self._still_ms = world.monotonic_ms + still_ms
+                freeze_ms = random.choice(STANDSTILLS_MS)
+                tell(self.name, f"* stands still for {freeze_ms // 1000} s")
+                world.note_fault(freeze_ms)
+                self._still_ms = world.monotonic_ms + freeze_ms
                 current_thread().pause_until(self._still_ms, is_delayed=True)
             case Kind.lose_reply:
                 outage_ms = random.choice(OUTAGES_MS)

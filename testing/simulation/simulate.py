@@ -57,10 +57,10 @@ class Seed(NamedTuple):
     @classmethod
     def parse(cls, text: str | int) -> Seed:
         """Parse a seed such as "4711" or "4711:shop-1@17=kill_worker,delay". Raises InvalidArgument."""
-        number, colon, places = str(text).partition(":")
+        number, colon, fault_names = str(text).partition(":")
         if not number.isdecimal():
             raise InvalidArgument(f"seed is {text!r}", "give a number, or what a failed simulation has printed")
-        return cls(int(number), tuple(filter(None, places.split(","))) if colon else None)
+        return cls(int(number), tuple(filter(None, fault_names.split(","))) if colon else None)
 
     def __str__(self) -> str:
         return str(self.number) if self.only is None else f"{self.number}:{','.join(self.only)}"
@@ -74,21 +74,22 @@ class Outcome(NamedTuple):
     story: str
 
 
-def play(application: Application, seed: Seed, kinds: Collection[Kind], is_told: bool = False) -> Outcome:
+def play(application: Application, seed: Seed, kinds: Collection[Kind], records_story: bool = False) -> Outcome:
     """Run the application once. Call this within `application.importable()`. Raises InvalidArgument."""
     faults = Faults(seed.number, kinds, seed.only)
-    world = World(seed.number, faults, application.owns, is_told)
+    world = World(seed.number, faults, application.owns, records_story)
     # `simulated` must be the outer context, so that the processes end while the patches are still active.
     with simulated(world), world:
         module = application.load()
-        parts = processes(module)
+        process_functions = processes(module)
+
         failure = ""
         try:
             for step in marked(module, Role.SETUP):
                 world.run_alone(step.name, step.function)
-            for part in parts:
-                for number in range(1, part.copies + 1):
-                    world.start(f"{part.name}-{number}" if part.copies > 1 else part.name, part.function)
+            for entry in process_functions:
+                for number in range(1, entry.copies + 1):
+                    world.start(f"{entry.name}-{number}" if entry.copies > 1 else entry.name, entry.function)
             world.run()
             for check in marked(module, Role.INVARIANT):
                 world.run_alone(check.name, check.function)
@@ -96,7 +97,7 @@ def play(application: Application, seed: Seed, kinds: Collection[Kind], is_told:
             raise
         except Exception as error:
             failure = _described(error, application.path)
-            if is_told:
+            if records_story:
                 world.run_alone("", lambda: _tell_dead_letters(world.story))
         return Outcome(failure, tuple(faults.causes), str(world.story))
 
@@ -111,8 +112,8 @@ def _tell_dead_letters(story: Story) -> None:
             if queue.name.endswith(DEAD_SUFFIX):
                 for letter in client.peek(queue.name):
                     letter_headers = letter.all_headers
-                    place = f"{letter_headers[headers.ORIGIN_QUEUE]}/{letter_headers[headers.ORIGIN_OFFSET]}"
-                    story.tell(queue.name, f"has {place}: {letter_headers[headers.REASON]}")
+                    origin = f"{letter_headers[headers.ORIGIN_QUEUE]}/{letter_headers[headers.ORIGIN_OFFSET]}"
+                    story.tell(queue.name, f"has {origin}: {letter_headers[headers.REASON]}")
 
 
 @contextmanager
@@ -170,17 +171,19 @@ def search(
             played()
             if not fails:
                 continue
+
             outcome = play(application, Seed(number), kinds)
             if not outcome.failure:
                 raise NotSimulated(
                     f"seed {number} fails in one run, but not in the next",
                     "does the application use datetime.now(), a set of strings or anything else that is not simulated?",
                 )
-            found = shortened(application, Seed(number, outcome.causes), kinds)
+
+            reduced = shortened(application, Seed(number, outcome.causes), kinds)
             if best is None:
                 end = min(end, number + MORE_SEEDS)
-            if best is None or len(found.only or ()) < len(best.only or ()):
-                best = found
+            if best is None or len(reduced.only or ()) < len(best.only or ()):
+                best = reduced
             if len(best.only or ()) <= 1:
                 break
     return best
@@ -190,7 +193,7 @@ def shortened(application: Application, seed: Seed, kinds: Collection[Kind]) -> 
     """Remove faults from a failing seed one by one, as long as the run still fails."""
     causes = seed.only or ()
     for cause in causes:
-        fewer = Seed(seed.number, tuple(each for each in causes if each != cause))
+        fewer = Seed(seed.number, tuple(other_cause for other_cause in causes if other_cause != cause))
         if play(application, fewer, kinds).failure:
             return shortened(application, fewer, kinds)
     return seed
@@ -234,13 +237,13 @@ def simulate(
     application = Application(Path(file))
     kinds = named(faults)
     with quiet(stops=seed is not None), application.importable():
-        found = search(application, first_seed, seeds, kinds, jobs, played) if seed is None else Seed.parse(seed)
+        failing_seed = search(application, first_seed, seeds, kinds, jobs, played) if seed is None else Seed.parse(seed)
         # Enable logging for the final run, so that the application's log lines appear in the failure report.
         logging.disable(logging.NOTSET)
-        outcome = None if found is None else play(application, found, kinds, is_told=True)
+        outcome = None if failing_seed is None else play(application, failing_seed, kinds, is_told=True)
         logging.disable()
     if outcome is not None and outcome.failure:
-        raise SimulationFailed(f"{outcome.story}\n\n{outcome.failure}", str(found))
+        raise SimulationFailed(f"{outcome.story}\n\n{outcome.failure}", str(failing_seed))
 
 
 @contextmanager
@@ -250,17 +253,20 @@ def quiet(stops: bool = False) -> Iterator[None]:
     `breakpoint()` is disabled too, unless `stops` is true.
     """
     level = logging.root.manager.disable
-    hook = sys.unraisablehook
+    unraisablehook = sys.unraisablehook
     breakpointhook = sys.breakpointhook
+
     logging.disable()
     if not stops:
         sys.breakpointhook = lambda *_, **__: None
-    sys.unraisablehook = lambda left: None if isinstance(left.object, CoroutineType) else hook(left)
+    sys.unraisablehook = lambda unraisable: (
+        None if isinstance(unraisable.object, CoroutineType) else unraisablehook(unraisable)
+    )
     try:
         yield
     finally:
         gc.collect()  # Collect leftover coroutines now, while their warnings are still silenced.
-        sys.unraisablehook = hook
+        sys.unraisablehook = unraisablehook
         sys.breakpointhook = breakpointhook
         logging.disable(level)
 
@@ -269,5 +275,5 @@ def _described(error: Exception, path: Path) -> str:
     """Describe an error, with the line of the user's code that raised it."""
     directory = str(path.parent)
     frames = [frame for frame in traceback.extract_tb(error.__traceback__) if frame.filename.startswith(directory)]
-    where = f"{Path(frames[-1].filename).name}:{frames[-1].lineno}: {frames[-1].line}\n" if frames else ""
-    return f"{where}{type(error).__name__}: {error}".rstrip(": ")
+    location = f"{Path(frames[-1].filename).name}:{frames[-1].lineno}: {frames[-1].line}\n" if frames else ""
+    return f"{location}{type(error).__name__}: {error}".rstrip(": ")

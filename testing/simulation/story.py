@@ -26,9 +26,9 @@ class Story:
     `clock_ms` returns the elapsed time. Without `is_told`, nothing is recorded, for speed.
     """
 
-    def __init__(self, clock_ms: Callable[[], int], is_told: bool) -> None:
+    def __init__(self, clock_ms: Callable[[], int], is_recorded: bool) -> None:
         self.lines: list[tuple[int, str, str]] = []
-        self.is_told = is_told
+        self.is_told = is_recorded
         self._clock_ms = clock_ms
         self._queues: dict[int, str] = {}  # The queue name for each lease id.
         self._latest: dict[str, str] = {}  # The last line that was logged for each process, by process name.
@@ -56,10 +56,10 @@ class Story:
         match request.op:
             case "append" | "call":
                 bodies = _bodies(request.payload)
-                place = f"{args['queue']}/{body['offset']}" if "offset" in body else args["queue"]
-                what = "calls" if request.op == "call" else "sends"
+                target = f"{args['queue']}/{body['offset']}" if "offset" in body else args["queue"]
+                verb = "calls" if request.op == "call" else "sends"
                 result = " and gets its result" if body.get("status") == "done" else ""
-                return f"{what} {place} {_listed([_shown(each) for each in bodies])}".rstrip() + result
+                return f"{verb} {target} {_listed([_shown(payload) for payload in bodies])}".rstrip() + result
             case "pull":
                 return self._pulled(request)
             case "extend":
@@ -67,9 +67,9 @@ class Story:
             case "transact":
                 return self._transacted(args, _bodies(request.payload))
             case "rows_get":
-                found = iter(_bodies(request.data))
-                exists = body.get("rows") or [None] * len(args["rows"])
-                values_read = ["nothing" if row is None else _shown(next(found)) for row in exists]
+                row_bodies = iter(_bodies(request.data))
+                rows = body.get("rows") or [None] * len(args["rows"])
+                values_read = ["nothing" if row is None else _shown(next(row_bodies)) for row in rows]
                 pairs = zip(args["rows"], values_read, strict=True)
                 return f"reads {_listed([f'{table}/{key} = {value}' for (table, key), value in pairs])}"
             case "job_result":
@@ -80,8 +80,8 @@ class Story:
             case "rows_scan" | "rows_changes":
                 return f"{'scans' if request.op == 'rows_scan' else 'looks for changes in'} {args['table']}"
             case op if op in VERBS:
-                why = [_last_line(text) for name in ("reason", "error_text") if (text := args.get(name))]
-                return ": ".join([f"{VERBS[op]} {self._places(args['lease'], args.get('ranges'))}", *why])
+                reasons = [_last_line(text) for name in ("reason", "error_text") if (text := args.get(name))]
+                return ": ".join([f"{VERBS[op]} {self._places(args['lease'], args.get('ranges'))}", *reasons])
             case op:
                 names = [str(args[name]) for name in ("queue", "name", "topic", "table", "offset") if name in args]
                 return " ".join([op.replace("_", " "), *names])
@@ -92,12 +92,12 @@ class Story:
             return ""
         queue = request.body.get("queue") or request.args.get("queue", "")
         self._queues[lease] = queue
-        places = []
+        messages = []
         bodies = iter(_bodies(request.data))
         for first, count, attempt, *_ in request.body["ranges"]:
-            again = f" (attempt {attempt})" if attempt > 1 else ""
-            places += [f"{queue}/{first + number} {_shown(next(bodies, b''))}{again}" for number in range(count)]
-        return f"gets {_listed(places)}"
+            suffix = f" (attempt {attempt})" if attempt > 1 else ""
+            messages += [f"{queue}/{first + number} {_shown(next(bodies, b''))}{suffix}" for number in range(count)]
+        return f"gets {_listed(messages)}"
 
     def _places(self, lease: int, ranges: Sequence[Sequence[int]] | None) -> str:
         queue = self._queues.get(lease, "")
@@ -106,16 +106,20 @@ class Story:
         return _listed([f"{queue}/{first + number}" for first, count in ranges or () for number in range(count)])
 
     def _transacted(self, args: Mapping[str, Any], bodies: Sequence[bytes]) -> str:
-        rest = iter(bodies)
-        parts = [f"puts {table}/{key} = {_shown(next(rest, b''))}" for table, key, *_ in args.get("put", ())]
+        remaining = iter(bodies)
+        parts = [f"puts {table}/{key} = {_shown(next(remaining, b''))}" for table, key, *_ in args.get("put", ())]
         parts += [f"deletes {table}/{key}" for table, key, *_ in args.get("remove", ())]
         parts += [f"adds {amount} to {table}/{key}" for table, key, amount, *_ in args.get("add", ())]
-        parts += [f"{VERBS[op]} {self._places(*each)}" for op in ("ack", "complete") for each in args.get(op, ())]
+        parts += [
+            f"{VERBS[op]} {self._places(*lease_ranges)}"
+            for op in ("ack", "complete")
+            for lease_ranges in args.get(op, ())
+        ]
         for _, ranges in args.get("complete", ()):
             for _ in range(sum(count for _, count in ranges)):
-                next(rest, None)
+                next(remaining, None)
         for queue, count, *_ in args.get("send", ()):
-            parts.append(f"sends to {queue} {_listed([_shown(next(rest, b'')) for _ in range(count)])}")
+            parts.append(f"sends to {queue} {_listed([_shown(next(remaining, b'')) for _ in range(count)])}")
         return ", ".join(parts) or "checks rows"
 
 
@@ -124,8 +128,8 @@ def _bodies(payload: bytes | None) -> list[bytes]:
 
 
 def _listed(items: Sequence[str]) -> str:
-    more = len(items) - LISTED_MAX
-    return ", ".join(items[:LISTED_MAX]) + (f" and {more} more" if more > 0 else "")
+    omitted = len(items) - LISTED_MAX
+    return ", ".join(items[:LISTED_MAX]) + (f" and {omitted} more" if omitted > 0 else "")
 
 
 def _last_line(text: str) -> str:

@@ -20,8 +20,8 @@ class Thread(TurnThread):
     """A simulated thread.
 
     `calls` counts the points that it has passed at which a fault can be injected, and `functions` counts entries to and
-    exits from user functions. While `spares` is positive, it is not killed in user functions. `is_left` is true once
-    its process is over.
+    exits from user functions. While `spare_depth` is positive, it is not killed in user functions. `is_abandoned` is
+    true once its process has ended.
     """
 
     def __init__(self, name: str, function: Callable[[], None], wake_ms: int, is_daemon: bool = False) -> None:
@@ -64,12 +64,12 @@ class Thread(TurnThread):
         """Whether the thread is sleeping between the rounds of a periodic loop."""
         return self.sleeps >= ROUNDS and self.wake_ms is not None and not self.is_delayed
 
-    def count(self, what: str, now_ms: int, since_ms: int) -> None:
+    def count(self, action: str, now_ms: int, since_ms: int) -> None:
         """Count a request or a sleep, to detect a thread that only repeats the same action while nothing changes."""
         if self._counted_ms < since_ms:
             self._counts.clear()
             self._counted_ms = now_ms
-        self._counts[what] += SLEEP if what.startswith("sleep") else 1
+        self._counts[action] += SLEEP if action.startswith("sleep") else 1
 
     def go_on(self) -> None:
         """Run the thread until it waits or exits."""

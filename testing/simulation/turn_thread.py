@@ -50,9 +50,9 @@ class TurnThread:
         while not self._back.acquire(timeout=PATIENCE_S):
             stack = traceback.extract_stack(sys._current_frames().get(self._thread.ident or 0))
             if not any(Path(frame.filename).name in DEBUGGERS for frame in stack):
-                where = "".join(traceback.format_list(stack[-3:]))
+                location = "".join(traceback.format_list(stack[-3:]))
                 raise NotSimulated(
-                    f"{self._thread.name} has been busy for {PATIENCE_S:g} s, in\n{where}",
+                    f"{self._thread.name} has been busy for {PATIENCE_S:g} s, in\n{location}",
                     "in a simulation, wait only with the client's methods and with time.sleep",
                 )
 

@@ -31,7 +31,9 @@ LIMIT_MS = 3_600_000  # The time limit of a run, in simulated time.
 class World:
     """One run of a simulation. `current` is the running process. `owns(file, module)` identifies the user's code."""
 
-    def __init__(self, seed: int, faults: Faults, owns: Callable[[str, str], bool], is_told: bool = False) -> None:
+    def __init__(
+        self, seed: int, faults: Faults, owns: Callable[[str, str], bool], records_story: bool = False
+    ) -> None:
         self.faults = faults
         self.owns = owns
         self.random = Random(seed)  # The source of the application's random numbers.
@@ -39,7 +41,7 @@ class World:
         self.processes: list[Process] = []
         self.pids: Iterator[int] = count(PID_MIN)
         self.network = Network(NODES, START_MS, seed)
-        self.story = Story(lambda: self.monotonic_ms - UPTIME_MS, is_told)
+        self.story = Story(lambda: self.monotonic_ms - UPTIME_MS, records_story)
         self._pulled: set[str] = set()  # The names of the queues and topics from which a process has pulled.
         # The time at which the killed nodes restart, or None if all nodes are running.
         self._restart_ms: int | None = None
@@ -103,13 +105,15 @@ class World:
         now_ms = self.monotonic_ms
         for process in self.processes:
             process.turn_connections(now_ms)
-        able = [(process, thread) for process in eligible for thread in process.able(now_ms)]
-        if not able:
+
+        runnable = [(process, thread) for process in eligible for thread in process.able(now_ms)]
+        if not runnable:
             self._advance()
             return
+
         # Pick the next thread by a hash of its name and call count. With a shared random generator, removing one fault
         # would change the order of everything after it.
-        self.current, thread = min(able, key=lambda each: self.faults.rank(each[1].name, each[1].calls))
+        self.current, thread = min(runnable, key=lambda pair: self.faults.rank(pair[1].name, pair[1].calls))
         try:
             self.current.resume(thread)
         finally:
@@ -118,11 +122,12 @@ class World:
     def _advance(self) -> None:
         """Move the clock to the next time at which a process or node has something to do."""
         now_ms = self.monotonic_ms
-        due = [due_ms for process in self.processes if (due_ms := process.due_ms()) is not None]
+        due_times = [due_ms for process in self.processes if (due_ms := process.due_ms()) is not None]
         if self._restart_ms is not None:
-            due.append(self._restart_ms)
-        end_ms = max(now_ms + 1, min([*due, now_ms + REST_MS]))
+            due_times.append(self._restart_ms)
+        end_ms = max(now_ms + 1, min([*due_times, now_ms + REST_MS]))
         self.network.advance(end_ms - now_ms)
+
         if self._restart_ms is not None and self._restart_ms <= self.monotonic_ms:
             self._restart_ms = None
             self.network.start_nodes()
@@ -133,10 +138,11 @@ class World:
         now_ms = self.monotonic_ms
         if now_ms > UPTIME_MS + LIMIT_MS:
             # A schedule can keep the application active forever, so accept any moment at which no work is left.
-            why = self._unfinished()
-            if why and now_ms > UPTIME_MS + LIMIT_MS + LEFT_MS:
-                raise NotDone(f"after {LIMIT_MS // 60_000} minutes, {why}")
-            return not why
+            reason = self._unfinished()
+            if reason and now_ms > UPTIME_MS + LIMIT_MS + LEFT_MS:
+                raise NotDone(f"after {LIMIT_MS // 60_000} minutes, {reason}")
+            return not reason
+
         if self.network.primary is None:
             return False
         if now_ms >= self._fault_ms + ROUNDS_MS and any(process.has_rounds for process in self.processes):
@@ -150,14 +156,15 @@ class World:
                 return f"{process.name} is not done"
         if self.network.in_flight:
             return "a request is not answered"
+
         node = self.network.primary
         state = None if node is None else node.context.state
         for name in sorted(self._pulled):
             if state is not None and name in state.queues and not name.endswith(DEAD_SUFFIX):
                 info = queue_info(state, state.queue(name), self.network.nodes.now_ms)
-                left = info["delayed"] + info["leased"]
+                remaining = info["delayed"] + info["leased"]
                 if self.monotonic_ms < self.changed_ms + LEFT_MS:
-                    left += info["ready"] + info["waiting"]
-                if left:
-                    return f"{left} messages of {name} are not done"
+                    remaining += info["ready"] + info["waiting"]
+                if remaining:
+                    return f"{remaining} messages of {name} are not done"
         return ""

@@ -33,8 +33,8 @@ class Page(Generic[T]):
 
 def page_of(items: Iterable[T], limit: int, after: str) -> Page[T]:
     """Return the first `limit` items, sorted by name, whose names come after `after`."""
-    behind = sorted((each for each in items if _name(each) > after), key=_name)
-    return Page(behind[:limit], _name(behind[limit - 1]) if len(behind) > limit else None)
+    remaining = sorted((item for item in items if _name(item) > after), key=_name)
+    return Page(remaining[:limit], _name(remaining[limit - 1]) if len(remaining) > limit else None)
 
 
 def _name(item: Any) -> str:
@@ -67,6 +67,7 @@ def documented(kind: Any) -> Any:
     """Return the pydantic type that documents `kind` in OpenAPI. Dataclasses and named tuples become objects."""
     if kind is bytes:
         return Packed
+
     origin = get_origin(kind)
     args = get_args(kind)
     if origin is Page:
@@ -86,8 +87,8 @@ def documented(kind: Any) -> Any:
 @cache
 def _model(name: str, kind: Any, item: Any) -> type[BaseModel]:
     hints = get_type_hints(kind, localns={"T": item})
-    names = [each.name for each in dataclasses.fields(kind)] if dataclasses.is_dataclass(kind) else kind._fields
-    fields: dict[str, Any] = {each: (documented(hints[each]), ...) for each in names}
+    names = [field.name for field in dataclasses.fields(kind)] if dataclasses.is_dataclass(kind) else kind._fields
+    fields: dict[str, Any] = {field_name: (documented(hints[field_name]), ...) for field_name in names}
     model: type[BaseModel] = create_model(name, __doc__=cleandoc(kind.__doc__ or ""), **fields)
     return model
 
@@ -102,19 +103,19 @@ ERRORS: Final[dict[int | str, dict[str, Any]]] = {
 async def _check_names(request: Request) -> None:
     """Raise Malformed for an unknown query parameter, so that a typo in a name such as `delay_ms` is not ignored."""
     if request.scope["query_string"]:
-        known = request.scope["endpoint"].parameters
+        valid_names = request.scope["endpoint"].parameters
         for name in request.query_params:
-            if name not in known:
+            if name not in valid_names:
                 raise Malformed(
-                    f"there is no parameter {shown(name)}", f"valid parameters: {', '.join(known) or 'none'}"
+                    f"there is no parameter {shown(name)}", f"valid parameters: {', '.join(valid_names) or 'none'}"
                 )
 
 
 def _all(dependant: Dependant) -> Iterator[Dependant]:
     """Yield a FastAPI `Dependant` and all its dependencies, recursively."""
     yield dependant
-    for each in dependant.dependencies:
-        yield from _all(each)
+    for dependency in dependant.dependencies:
+        yield from _all(dependency)
 
 
 class Api(APIRouter):
@@ -129,27 +130,33 @@ class Api(APIRouter):
         kind = options["response_model"]
         is_response = isinstance(kind, type) and issubclass(kind, (Response, NoneType))
         options["response_model"] = None if is_response else documented(kind)
-        for answer in (options.get("responses") or {}).values():
-            if "model" in answer:
-                answer["model"] = documented(answer["model"])
-        answering: Any = _answering(endpoint, options.get("status_code") or 200)
-        super().add_api_route(path, answering, **options)
+        for response in (options.get("responses") or {}).values():
+            if "model" in response:
+                response["model"] = documented(response["model"])
+
+        wrapper: Any = _answering(endpoint, options.get("status_code") or 200)
+        super().add_api_route(path, wrapper, **options)
         route = self.routes[-1]
         assert isinstance(route, APIRoute)
-        parts = [*_all(route.dependant)]
-        own = [each for part in parts for each in getattr(part.call, "parameters", ())]
-        if own:
-            route.openapi_extra = {**(route.openapi_extra or {}), "parameters": own}
-        names = {each.alias for part in parts for each in part.query_params} | {each["name"] for each in own}
-        answering.parameters = sorted(names)
+
+        dependants = [*_all(route.dependant)]
+        extra_parameters = [
+            parameter for dependant in dependants for parameter in getattr(dependant.call, "parameters", ())
+        ]
+        if extra_parameters:
+            route.openapi_extra = {**(route.openapi_extra or {}), "parameters": extra_parameters}
+        names = {parameter.alias for dependant in dependants for parameter in dependant.query_params} | {
+            parameter["name"] for parameter in extra_parameters
+        }
+        wrapper.parameters = sorted(names)
 
 
 def _answering(endpoint: Callable[..., Any], status: int) -> Callable[..., Any]:
     @wraps(endpoint)
-    async def answer(*args: Any, **kwargs: Any) -> Response:
+    async def respond(*args: Any, **kwargs: Any) -> Response:
         value = await endpoint(*args, **kwargs)
         if value is None:
             return Response(status_code=status)
         return value if isinstance(value, Response) else Answer(value, status)
 
-    return answer
+    return respond

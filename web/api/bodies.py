@@ -56,6 +56,7 @@ async def value_in(request: Request) -> Any:
     if len(body) > VALUE_MAX:
         size = f"the value has {len(body)} bytes, but the limit is {VALUE_MAX}"
         raise TooLarge(size, "send it with the Python client")
+
     try:
         return values.unpack(body) if is_packed else json.loads(body)
     except (ValueError, RecursionError, ProtocolError) as error:
@@ -74,6 +75,7 @@ async def messages_in(request: Request) -> tuple[list[bytes], dict[str, Any] | N
     """Return the messages in the request body, and the headers to give each of them. Raise Malformed or TooLarge."""
     body = await request.body()
     kind = media_type(request)
+
     if LIKE_LINES.fullmatch(kind):
         if body.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
             raise Malformed("the body is UTF-16", "save the file as UTF-8")
@@ -81,23 +83,25 @@ async def messages_in(request: Request) -> tuple[list[bytes], dict[str, Any] | N
             raise TooLarge(f"the body has more than {MESSAGES_MAX} lines", "send several requests")
         lines = body.removeprefix(BOM_UTF8).split(b"\n")
         return [text for line in lines if (text := line.rstrip(b"\r"))], None
+
     if kind != MSGPACK:
         return [body], {"content-type": request.headers["content-type"]} if kind else None
+
     try:
-        found = msgpack.unpackb(body, max_array_len=MESSAGES_MAX)
+        messages = msgpack.unpackb(body, max_array_len=MESSAGES_MAX)
     except Exception as error:  # msgpack raises many exception types, and all of them mean that the body is invalid.
         raise Malformed(
             f"the body is not valid msgpack: {error}", "send a list of bin, one for each message"
         ) from error
-    if type(found) is not list or not all(type(each) is bytes for each in found):
+    if type(messages) is not list or not all(type(message) is bytes for message in messages):
         raise Malformed("the body is not a list of msgpack bin values", "send one bin value per message")
-    return found, None
+    return messages, None
 
 
 def trace_in(request: Request) -> dict[str, Any]:
     """Return the request's OpenTelemetry headers, which make the messages that it publishes part of the same trace."""
-    found = request.headers
-    return {name: found[name] for name in (TRACE, TRACE_STATE) if name in found} if trace_id(found) else {}
+    headers = request.headers
+    return {name: headers[name] for name in (TRACE, TRACE_STATE) if name in headers} if trace_id(headers) else {}
 
 
 @dataclass(frozen=True)
@@ -132,6 +136,7 @@ class Received:
                 text = message.body.decode()
         except (ProtocolError, UnicodeDecodeError):
             data = b64encode(message.body).decode()
+
         token = getattr(message, "lease_token", None)
         return cls(
             message.id, token, message.attempt, message.failures, message.timestamp, message.key, message.headers,

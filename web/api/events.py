@@ -47,10 +47,10 @@ async def events(
     """
     watch = await client.watch(types, "now" if last_event_id is None else last_event_id)
     # Read once before streaming, so that an invalid argument can still get an error status.
-    first = await watch.receive(0)
+    first_event = await watch.receive(0)
 
-    async def lines() -> AsyncIterator[str]:
-        event = first
+    async def stream_events() -> AsyncIterator[str]:
+        event = first_event
         async with watch:
             while True:
                 if event is None:
@@ -63,4 +63,4 @@ async def events(
                     yield f"event: error\ndata: {json.dumps(asdict(Problem.of(error)))}\n\n"
                     return
 
-    return StreamingResponse(lines(), media_type=STREAM)
+    return StreamingResponse(stream_events(), media_type=STREAM)

@@ -72,12 +72,12 @@ class Validated(Given):
     def checked(self, value: Any) -> Any:
         if self.kind is JSON_VALUE:
             return value
-        given = _from_text(value, self.kind) if self._in_address else _from_json(value)
-        if not self.kind.fits(given):
+        converted = _from_text(value, self.kind) if self._in_address else _from_json(value)
+        if not self.kind.fits(converted):
             raise _wrong(f"give {self.kind.words}")
-        if isinstance(self.kind, kinds.Moment) and not self.kind.is_meant(given):
+        if isinstance(self.kind, kinds.Moment) and not self.kind.is_meant(converted):
             raise _wrong("give milliseconds since 1970, such as 1900000000000")
-        return given
+        return converted
 
 
 class Fields(Given):
@@ -90,9 +90,9 @@ class Fields(Given):
 
     @property
     def schema(self) -> Schema:
-        found: Schema = {"type": "object", "properties": {name: each.schema for name, each in self._fields.items()}}
-        found |= {"additionalProperties": False} | ({"required": [*self._required]} if self._required else {})
-        return found if self._at_most is None else found | {"maxProperties": self._at_most}
+        schema: Schema = {"type": "object", "properties": {name: field.schema for name, field in self._fields.items()}}
+        schema |= {"additionalProperties": False} | ({"required": [*self._required]} if self._required else {})
+        return schema if self._at_most is None else schema | {"maxProperties": self._at_most}
 
     def checked(self, value: Any) -> dict[str, Any]:
         if type(value) is not dict:
@@ -105,17 +105,18 @@ class Fields(Given):
         for name in self._required:
             if name not in value:
                 raise _wrong(f"{name} is missing")
-        found = {}
-        for name, given in value.items():
+
+        validated = {}
+        for name, field_value in value.items():
             try:
-                found[name] = self._fields[name].checked(given)
+                validated[name] = self._fields[name].checked(field_value)
             except PydanticCustomError as error:
-                raise _wrong(f"{name} is {shown(given)}: {error.message()}") from None
-        return found
+                raise _wrong(f"{name} is {shown(field_value)}: {error.message()}") from None
+        return validated
 
 
-def _wrong(what: str) -> PydanticCustomError:
-    return PydanticCustomError("wrong", "{what}", {"what": what})
+def _wrong(message: str) -> PydanticCustomError:
+    return PydanticCustomError("wrong", "{what}", {"what": message})
 
 
 def _from_text(value: Any, kind: Kind) -> Any:
@@ -151,8 +152,8 @@ def schema_of(kind: Kind) -> Schema:
             return {"type": "integer", "minimum": kind.low, "maximum": min(kind.high, int(SECONDS_MAX * 1000) - 1)}
         # `Moment.is_meant` refuses small numbers, which are probably not timestamps in milliseconds.
         case kinds.Moment():
-            some = {"type": "integer", "minimum": MOMENT_SECONDS.start * 1000, "maximum": kind.high}
-            return {"anyOf": [{"const": 0}, some]}
+            timestamp = {"type": "integer", "minimum": MOMENT_SECONDS.start * 1000, "maximum": kind.high}
+            return {"anyOf": [{"const": 0}, timestamp]}
         case kinds.Integer():
             return {"type": "integer", "minimum": kind.low, "maximum": kind.high}
         case kinds.Text():
@@ -197,22 +198,23 @@ class InAddress:
     def parameters(self) -> list[Schema]:
         """The OpenAPI descriptions of the query parameters."""
         return [
-            {"name": name, "in": "query", "required": False, "schema": each.schema}
-            for name, each in self._fields.items()
+            {"name": name, "in": "query", "required": False, "schema": field.schema}
+            for name, field in self._fields.items()
         ]
 
     async def __call__(self, request: Request) -> dict[str, Any]:
-        found: dict[str, Any] = {}
+        options: dict[str, Any] = {}
         if not request.scope["query_string"]:
-            return found
+            return options
+
         for name, text in request.query_params.multi_items():
             if name in self._fields:
                 try:
                     value = self._fields[name].checked(text)
                 except PydanticCustomError as error:
                     raise Malformed(f"{name} is {shown(text)}", error.message()) from None
-                found[name] = [*found.get(name, ()), value] if name == "after" else value
-        return for_client(found)
+                options[name] = [*options.get(name, ()), value] if name == "after" else value
+        return for_client(options)
 
 
 # -- parameters that many routes share ---------------------------------------------------------------------------------

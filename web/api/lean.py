@@ -36,7 +36,7 @@ class _Call:
         assert dependant.call is not None
         self.function: Callable[..., Awaitable[Any]] = dependant.call
         self._request = dependant.request_param_name
-        self._dependencies = [(each.name, _Call(each)) for each in dependant.dependencies]
+        self._dependencies = [(dependency.name, _Call(dependency)) for dependency in dependant.dependencies]
         self._fields = [
             (source, field, field.validation_alias or field.alias, field.field_info.is_required(), field.default)
             for source, fields in (
@@ -46,29 +46,35 @@ class _Call:
             )
             for field in fields
         ]
-        known = {self._request, *(name for name, _ in self._dependencies), *(each[1].name for each in self._fields)}
+
+        supplied = {
+            self._request,
+            *(name for name, _ in self._dependencies),
+            *(entry[1].name for entry in self._fields),
+        }
         is_coroutine = iscoroutinefunction(self.function) or iscoroutinefunction(type(self.function).__call__)
-        if not is_coroutine or not known.issuperset(signature(self.function).parameters):
+        if not is_coroutine or not supplied.issuperset(signature(self.function).parameters):
             raise TypeError(f"only FastAPI can call {self.function!r}: remove its route from ROUTES in {__name__}")
 
     async def arguments(self, request: Request) -> dict[str, Any]:
-        """Return the function's arguments. Raise _Unusual, or the error of a dependency, if the request is invalid."""
-        found: dict[str, Any] = {self._request: request} if self._request else {}
+        """Return the function's arguments. For a bad request, raise `_InvalidParameter` or a dependency's error."""
+        arguments: dict[str, Any] = {self._request: request} if self._request else {}
         for name, dependency in self._dependencies:
             value = await dependency.function(**await dependency.arguments(request))
             if name is not None:
-                found[name] = value
+                arguments[name] = value
+
         for source, field, alias, is_required, default in self._fields:
             text = getattr(request, source).get(alias)
             if text is not None:
-                found[field.name], errors = field.validate(text)
+                arguments[field.name], errors = field.validate(text)
                 if errors:
                     raise _Unusual
             elif is_required:
                 raise _Unusual
             else:
-                found[field.name] = default
-        return found
+                arguments[field.name] = default
+        return arguments
 
 
 class Lean:
@@ -93,15 +99,15 @@ class Lean:
             path = scope["path"].removeprefix(scope["root_path"])
             for pattern, call in self._routes:
                 if match := pattern.match(path):
-                    routed = {**scope, "endpoint": call.function, "path_params": match.groupdict()}
+                    route_scope = {**scope, "endpoint": call.function, "path_params": match.groupdict()}
                     try:
-                        routed["penstock.arguments"] = await call.arguments(Request(routed, receive, send))
+                        route_scope["penstock.arguments"] = await call.arguments(Request(route_scope, receive, send))
                     except (_Unusual, PenstockError):
                         break  # FastAPI finds the same error, and decides which of several errors to report.
                     try:
-                        await self._answer(routed, receive, send)
+                        await self._answer(route_scope, receive, send)
                     finally:
-                        routed.clear()  # Break the cycle through the request, so that its body is freed now.
+                        route_scope.clear()  # Break the cycle through the request, so that its body is freed now.
                     return
         await self._app(scope, receive, send)
 

@@ -32,7 +32,7 @@ from .queues import described
 api = Api("messages")
 
 OPTIONS: Final = {
-    **{each.name: each.of_one for each in PROPERTIES.values() if each.name not in ("ids", "after")},
+    **{prop.name: prop.of_one for prop in PROPERTIES.values() if prop.name not in ("ids", "after")},
     "id": PROPERTIES["id"].of_one,
     "after": Text(),  # A job id or range, such as "forecast/17" or "forecast/0-499".
     "key": SET_BY_CLIENTS[KEY],
@@ -159,14 +159,15 @@ async def read(
     if start >= topic.next and wait:
         async for _ in client.replay(name, start, wait=wait):
             break
-    found = []
+
+    messages = []
     size = 0
     async for message in client.replay(name, start, start + limit):
-        found.append(Received.of(message, False))
+        messages.append(Received.of(message, False))
         size += len(message.body)
         if size >= ANSWER_BYTES:
             break
-    return Page(found, str(start + len(found) - 1) if found or start else None)
+    return Page(messages, str(start + len(messages) - 1) if messages or start else None)
 
 
 # -- leasing and settling ----------------------------------------------------------------------------------------------
@@ -176,16 +177,16 @@ async def _leased(request: Request, client: AsyncClient, queue: str, limit: int,
     """Lease messages. If the caller disconnects while waiting, release them immediately and return an empty list."""
     await request.body()  # Consume the body, so that the next ASGI message can only be a disconnect.
     pull = asyncio.ensure_future(client.lease_messages(queue, limit, **options))
-    end = asyncio.ensure_future(request.receive())
+    disconnect = asyncio.ensure_future(request.receive())
     try:
-        await asyncio.wait((pull, end), return_when=asyncio.FIRST_COMPLETED)
-        if not end.done():
+        await asyncio.wait((pull, disconnect), return_when=asyncio.FIRST_COMPLETED)
+        if not disconnect.done():
             return await pull
         if pull.done():
             await client.settle(release=[message.lease_token for message in await pull])
         return []
     finally:
-        end.cancel()
+        disconnect.cancel()
         pull.cancel()
 
 
@@ -195,6 +196,7 @@ async def _pull(request: Request, client: AsyncClient, queue: str, limit: int, j
         return await _page(messages, jobs)
     if not messages:
         return Response(status_code=204)
+
     (message,) = messages
     kind = message.headers.get("content-type")
     # The publisher chose the message's content type, so validate it before putting it into a response header.
@@ -273,9 +275,9 @@ async def settle(client: Caller, orders: Annotated[dict[str, Any], Fields(SETTLE
 
     `error` is the reason to record for nacked or rejected messages.
     """
-    given = for_client(orders)
-    error = given.pop("error", None)
+    arguments = for_client(orders)
+    error = arguments.pop("error", None)
     if error is not None:
-        given |= {op: dict.fromkeys(given[op], error) for op in ("nack", "reject") if op in given}
-    refused = await client.settle(**given)
+        arguments |= {op: dict.fromkeys(arguments[op], error) for op in ("nack", "reject") if op in arguments}
+    refused = await client.settle(**arguments)
     return Settled({token: Problem.of(error) for token, error in refused.items()})

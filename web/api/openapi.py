@@ -31,15 +31,15 @@ for each in (
 
 def describe(app: FastAPI) -> None:
     """Extend /openapi.json with what all routes share: the error schema and the authentication schemes."""
-    made: dict[str, Any] = {}
+    spec: dict[str, Any] = {}
 
-    def document() -> dict[str, Any]:
-        if not made:
-            made.update(get_openapi(title=app.title, version=app.version, description=__doc__, routes=app.routes))
-            parts = made["components"]
-            parts["schemas"]["Problem"] = TypeAdapter(Problem).json_schema()
-            parts["securitySchemes"] = KEYS
-            made["security"] = [{name: []} for name in KEYS]
-        return made
+    def build_spec() -> dict[str, Any]:
+        if not spec:
+            spec.update(get_openapi(title=app.title, version=app.version, description=__doc__, routes=app.routes))
+            components = spec["components"]
+            components["schemas"]["Problem"] = TypeAdapter(Problem).json_schema()
+            components["securitySchemes"] = KEYS
+            spec["security"] = [{name: []} for name in KEYS]
+        return spec
 
-    app.openapi = document  # type: ignore[method-assign]  # FastAPI documents this way
+    app.openapi = build_spec  # type: ignore[method-assign]  # FastAPI documents this way

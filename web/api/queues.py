@@ -37,7 +37,7 @@ async def described(client: AsyncClient, name: str, kind: str) -> Any:
 def _routes(kind: str) -> Api:
     api = Api(f"{kind}s")
     path = f"/{kind}s/{{name}}"
-    options_of = {n: o for n, o in OPTIONS.items() if kind in o.of}
+    kind_options = {name: option for name, option in OPTIONS.items() if kind in option.of}
     names = ListOf(OneOf(*changeable(kind)), len(OPTIONS), 0)
 
     @api.get(path, response_model=INFOS[kind])
@@ -49,14 +49,14 @@ def _routes(kind: str) -> Api:
     async def put(
         name: QueueName,
         client: Caller,
-        options: Annotated[dict[str, Any], Fields({name: each.kind for name, each in options_of.items()})] = {},  # noqa: B006  # it is only read
+        options: Annotated[dict[str, Any], Fields({name: option.kind for name, option in kind_options.items()})] = {},  # noqa: B006  # it is only read
     ) -> Any:
         """Create the queue, topic or table, or replace its options. Omitted options are reset to their defaults."""
         try:
             await getattr(client, f"create_{kind}")(name, **for_client(options))
         except AlreadyExists:
             await described(client, name, kind)
-            unset = [each.user_name for each in changeable(kind).values() if each.name not in options]
+            unset = [option.user_name for option in changeable(kind).values() if option.name not in options]
             return await client.configure(name, unset=unset, **for_client(options))
         return Answer(await described(client, name, kind), 201)
 
@@ -65,12 +65,12 @@ def _routes(kind: str) -> Api:
         name: QueueName,
         client: Caller,
         options: Annotated[
-            dict[str, Any], Fields({name: each.kind for name, each in options_of.items()} | {"unset": names})
+            dict[str, Any], Fields({name: option.kind for name, option in kind_options.items()} | {"unset": names})
         ],
     ) -> Any:
         """Change the given options, return the options in `unset` to their defaults, and keep all other options."""
         await described(client, name, kind)
-        unset = [OPTIONS[each].user_name for each in options.pop("unset", ())]
+        unset = [OPTIONS[option_name].user_name for option_name in options.pop("unset", ())]
         return await client.configure(name, unset=unset, **for_client(options))
 
     @api.delete(path, status_code=204)

@@ -37,9 +37,9 @@ async def scan(
 ) -> Response:
     """List the rows whose keys start with `prefix`, in key order."""
     rows = [row async for row in client.table(name).scan(prefix, after, reverse=reverse, limit=limit)]
-    found = Page(rows, rows[-1].key if len(rows) == limit else None)
+    page = Page(rows, rows[-1].key if len(rows) == limit else None)
     # Always convert in a thread, because the size of the values is unknown.
-    return await apart(APART_MIN, lambda: Answer(found))
+    return await apart(APART_MIN, lambda: Answer(page))
 
 
 @api.get("/tables/{name}/rows/{key:path}")

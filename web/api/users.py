@@ -80,6 +80,7 @@ async def put_user(name: Name, client: Caller, user: Annotated[dict[str, Any], F
     password = user.get("password")
     disabled = user.get("disabled")
     status = 201
+
     try:
         info = await client.users.add(name, password, user.get("roles", ()))
     except AlreadyExists:
@@ -89,6 +90,7 @@ async def put_user(name: Name, client: Caller, user: Annotated[dict[str, Any], F
             info = await client.users.set_roles(name, user["roles"])
         if password is not None:
             await client.users.set_password(name, password)
+
     if disabled is not None and disabled != info.disabled:
         info = await (client.users.disable if disabled else client.users.enable)(name)
     return Answer(info, status)

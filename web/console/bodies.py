@@ -23,6 +23,7 @@ def body_text(body: bytes, size: int = LINE_MAX) -> str:
     """Return a body as text of about `size` characters. A packed value is shown as JSON."""
     if len(body) > BYTES_MAX:
         return f"{visible(body[:size].decode(errors='replace'))} … ({len(body):,} bytes)"
+
     try:
         text = body.decode()
         # Printable text is shown as it is. msgpack data is not printable, except for a few very short values.
@@ -30,6 +31,7 @@ def body_text(body: bytes, size: int = LINE_MAX) -> str:
             return cut(text, size)
     except UnicodeDecodeError:
         text = f"{len(body):,} bytes"
+
     try:
         return cut(value_text(values.unpack(body), indent=None), size)
     except ProtocolError:
@@ -57,16 +59,18 @@ def _plain(value: Any, depth: int) -> Any:
         return value
     if isinstance(value, (bytes, bytearray, memoryview)):
         return f"{len(value):,} bytes"
+
     if depth == DEEP_MAX:
         return "…"
+
     if isinstance(value, Mapping):
         return dict(_pairs(value, depth))
     if isinstance(value, (list, tuple, set, frozenset)):
         items = [_plain(item, depth + 1) for item, _ in zip(value, range(ITEMS_MAX), strict=False)]
         return items + ([f"… {len(value) - ITEMS_MAX:,} more"] if len(value) > ITEMS_MAX else [])
     if hasattr(value, "dtype") and hasattr(value, "tobytes"):  # A NumPy array.
-        first = ", ".join(f"{item}" for item in value.ravel()[:5].tolist())
-        return f"{value.dtype} array {tuple(value.shape)}: {first}{', …' if value.size > 5 else ''}"
+        first_items = ", ".join(f"{item}" for item in value.ravel()[:5].tolist())
+        return f"{value.dtype} array {tuple(value.shape)}: {first_items}{', …' if value.size > 5 else ''}"
     return cut(str(value), STRING_MAX)
 
 

@@ -44,9 +44,9 @@ class Chart(NamedTuple):
 def chart_of(samples: Sequence[Sample], queue: str | None = None) -> Chart:
     """Return the chart of the last few minutes for `queue`, or for all queues together."""
     now = samples[-1].at
-    width_s = next(each for each in WIDTHS_S if each >= min(now - samples[0].at, CHART_S))
+    width_s = next(span for span in WIDTHS_S if span >= min(now - samples[0].at, CHART_S))
     points = [
-        [(WIDTH * (1 - (now - it.at) / width_s), *_rates(it, queue)) for it in stretch]
+        [(WIDTH * (1 - (now - sample.at) / width_s), *_rates(sample, queue)) for sample in stretch]
         for stretch in _stretches(samples)
     ]
     unit, size = ("s", 1) if width_s < CHART_S else ("min", 60)
@@ -57,8 +57,9 @@ def day_chart_of(rates: Mapping[str, Any]) -> Chart:
     """Return the chart of a queue's last 24 hours, with a step for each minute, given the reply to `rates`."""
     now_ms = rates["now_ms"]
     since_ms = rates["since_ms"]
-    width_min = next(each for each in WIDTHS_MIN if each >= min((now_ms - since_ms) / 60_000, WIDTHS_MIN[-1]))
+    width_min = next(span for span in WIDTHS_MIN if span >= min((now_ms - since_ms) / 60_000, WIDTHS_MIN[-1]))
     at_ms = max(since_ms, now_ms - 60_000 * width_min)
+
     steps = []
     for start_ms, published, settled in rates["minutes"]:
         end_ms = min(now_ms, start_ms + 60_000)
@@ -68,6 +69,7 @@ def day_chart_of(rates: Mapping[str, Any]) -> Chart:
             steps.append((max(at_ms, start_ms), end_ms, published / seconds, settled / seconds))
             at_ms = end_ms
     steps += [(at_ms, now_ms, 0.0, 0.0)] if at_ms < now_ms or not steps else []
+
     points = [
         (WIDTH * (1 - (now_ms - at_ms) / 60_000 / width_min), published, settled)
         for *times, published, settled in steps
@@ -83,8 +85,8 @@ def _rates(sample: Sample, queue: str | None) -> tuple[float, float]:
 def _stretches(samples: Sequence[Sample]) -> Iterator[list[Sample]]:
     """Split the samples at each gap, because nothing is known about the time in between."""
     stretch = [samples[0]]
-    for before, sample in pairwise(samples):
-        if sample.at - before.at > GAP_S:
+    for previous, sample in pairwise(samples):
+        if sample.at - previous.at > GAP_S:
             yield stretch
             stretch = []
         stretch.append(sample)
@@ -95,15 +97,21 @@ def _chart(stretches: Sequence[Sequence[tuple[float, float, float]]], width: flo
     """Draw lines through the points (x, published, settled) of each stretch. The chart covers `width` units of time."""
     highest = max(max(point[1:]) for points in stretches for point in points)
     top = _round_up(highest)
-    drawn = [points for points in stretches if len(points) > 1]
-    ins, outs = ([_path([(it[0], it[at]) for it in points], top, HEIGHT - 1) for points in drawn] for at in (1, 2))
-    area = "".join(f"{path}V{HEIGHT}H{max(0, round(points[0][0]))}Z" for path, points in zip(outs, drawn, strict=True))
+    visible = [points for points in stretches if len(points) > 1]
+    published_paths, settled_paths = (
+        [_path([(point[0], point[column]) for point in points], top, HEIGHT - 1) for points in visible]
+        for column in (1, 2)
+    )
+    area = "".join(
+        f"{path}V{HEIGHT}H{max(0, round(points[0][0]))}Z" for path, points in zip(settled_paths, visible, strict=True)
+    )
+
     _, published, settled = stretches[-1][-1]
     text = (
         f"{rate_text(published)} published and {rate_text(settled)} finished per second now; peak {rate_text(highest)}"
     )
-    times = (*(f"{width * part:.0f} {unit} ago" for part in (1, 0.75, 0.5, 0.25)), "now")
-    lines = ("".join(ins), "".join(outs)) if drawn else ()
+    times = (*(f"{width * fraction:.0f} {unit} ago" for fraction in (1, 0.75, 0.5, 0.25)), "now")
+    lines = ("".join(published_paths), "".join(settled_paths)) if visible else ()
     return Chart(lines, area, (rate_text(top), rate_text(top / 2), "0"), times, published, settled, text)
 
 

@@ -38,18 +38,20 @@ OF_ORIGINAL: Final = frozenset((CHECKED, ONLY_TASK, RECORDED, REUSE, STUDY, TRAC
 
 def options_of(headers: Mapping[str, Any], properties: Mapping[str, Any]) -> dict[str, Any]:
     """Return the options that give a job these headers and properties, with the names and units of the HTTP API."""
-    found = {"task": headers.get(TASK), "key": headers.get(KEY), "time_limit_ms": headers.get(TIME_LIMIT)}
-    found |= {name: need for name, need in zip(NEED_OPTIONS, headers.get(NEEDS, ()), strict=False) if need}
-    found["after"] = [array_id(queue, [(first, count)]) for queue, first, count in headers.get(AFTER, ())] or None
-    found["headers"] = {name: value for name, value in headers.items() if not name.startswith(RESERVED)} or None
+    options = {"task": headers.get(TASK), "key": headers.get(KEY), "time_limit_ms": headers.get(TIME_LIMIT)}
+    options |= {name: need for name, need in zip(NEED_OPTIONS, headers.get(NEEDS, ()), strict=False) if need}
+    options["after"] = [array_id(queue, [(first, count)]) for queue, first, count in headers.get(AFTER, ())] or None
+    options["headers"] = {name: value for name, value in headers.items() if not name.startswith(RESERVED)} or None
     # A job that replaces a running job has `on_failure` without having parents.
-    known = {key: it for key, it in properties.items() if key != "on_failure" or found["after"]}
-    return {name: value for name, value in found.items() if value is not None} | known
+    copied_properties = {key: value for key, value in properties.items() if key != "on_failure" or options["after"]}
+    return {name: value for name, value in options.items() if value is not None} | copied_properties
 
 
 def in_python(options: Mapping[str, Any]) -> dict[str, Any]:
     """Return the options as the client and the command line take them, with durations such as "1500ms"."""
-    return {name.removesuffix("_ms"): f"{it}ms" if name.endswith("_ms") else it for name, it in options.items()}
+    return {
+        name.removesuffix("_ms"): f"{value}ms" if name.endswith("_ms") else value for name, value in options.items()
+    }
 
 
 async def copy_of(client: AsyncClient, id: str) -> tuple[dict[str, Any], list[str]]:
@@ -58,18 +60,25 @@ async def copy_of(client: AsyncClient, id: str) -> tuple[dict[str, Any], list[st
     The copy waits for the latest retries of the job's parents. Raises NotFound if the options or parents are gone.
     """
     job = client.job(id)
-    answer = await client._run(operations.job_message(job.queue, job.offset))
-    if not answer.data:
+    reply = await client._run(operations.job_message(job.queue, job.offset))
+    if not reply.data:
         raise NotFound(f"the options of job {id} are no longer kept")
-    info = answer.body
-    headers = (wire.unpack_payload(answer.data)[1] or [None])[0] or {}
+
+    info = reply.body
+    headers = (wire.unpack_payload(reply.data)[1] or [None])[0] or {}
     if FROM_PARENTS in headers:
         raise InvalidArgument("its arguments are the results of other jobs")
-    kept = {name: value for name, value in headers.items() if name not in OF_ORIGINAL}
+
+    copied_headers = {name: value for name, value in headers.items() if name not in OF_ORIGINAL}
     offers = await client._run(operations.pool_offers(job.queue)) if ONLY_TASK in headers else []
     if offers and not any((job.queue, info["task"]) in offer.runs for offer in offers):
-        kept[ONLY_TASK] = True  # The pools know the task by another name, and need this header to run the copy.
-    options = options_of(kept, info.get("properties", {it: info[it] for it in ("priority", "tenant") if info[it]}))
+        copied_headers[ONLY_TASK] = (
+            True  # The pools know the task by another name, and need this header to run the copy.
+        )
+
+    options = options_of(
+        copied_headers, info.get("properties", {name: info[name] for name in ("priority", "tenant") if info[name]})
+    )
     unknown = [] if "properties" in info else ["retry options"]
     if "after" in options:
         for queue in {queue for queue, _, _ in headers[AFTER]}:
@@ -87,16 +96,20 @@ def commands_for(queue: str, arguments: Any, options: Mapping[str, Any]) -> dict
     """
     text = json.dumps(arguments, ensure_ascii=False)
     headers = options.get("headers", {})
-    named = in_python(options)
-    words = ["penstock", "job", "submit", queue, text]
-    for name, value in (named | {"headers": [], "header": [f"{key}={it}" for key, it in headers.items()]}).items():
-        for each in value if isinstance(value, list) else [value]:
-            words += [f"--{name.replace('_', '-')}", "none" if each is None else str(each)]
-    are_strings = all(isinstance(it, str) and "=" not in key for key, it in headers.items())
+    client_options = in_python(options)
+
+    argv = ["penstock", "job", "submit", queue, text]
+    for name, value in (
+        client_options | {"headers": [], "header": [f"{key}={header_value}" for key, header_value in headers.items()]}
+    ).items():
+        for item in value if isinstance(value, list) else [value]:
+            argv += [f"--{name.replace('_', '-')}", "none" if item is None else str(item)]
+    are_strings = all(isinstance(header_value, str) and "=" not in key for key, header_value in headers.items())
+
     url = f"$U/queues/{queue}/jobs?{urlencode(options, doseq=True, safe='/,')}".removesuffix("?")
-    keywords = "".join(f", {name}={value!r}" for name, value in named.items())
+    keywords = "".join(f", {name}={value!r}" for name, value in client_options.items())
     return {
-        "Shell": shlex.join(words) if are_strings and "".join(words[5:]).isprintable() else None,
+        "Shell": shlex.join(argv) if are_strings and "".join(argv[5:]).isprintable() else None,
         "curl": None if headers or None in options.values() else f'curl -H @key "{url}" --json {shlex.quote(text)}',
         "Python": f"client.submit({queue!r}, {arguments!r}{keywords})",
     }

@@ -56,8 +56,9 @@ class Feed:
         try:
             body = await self._client._run(ask("watch", **args, newest=True))
         except InvalidArgument:  # A broker older than 0.4.0 returns only the oldest events, and none of pools.
-            patterns = [each for each in self._patterns if each != "pool.*"] or self._patterns
+            patterns = [pattern for pattern in self._patterns if pattern != "pool.*"] or self._patterns
             body = await self._client._run(ask("watch", **args | {"patterns": patterns, "limit": ITEMS_MAX}))
+
         events = [*map(Event.from_body, body["events"])]
         if body["dropped"] and self._lines:
             events.insert(0, Event(DROPPED, events[0].at if events else time.time(), ""))
@@ -82,18 +83,21 @@ def _line(event: Event, number: int) -> Line:
             "",
             "too many events arrived at once, or the broker restarted",
         )
-    more = dict(event.more)
+
+    details = dict(event.more)
     kind = event.type.partition(".")[0]
-    name = str(more.pop("schedule", None) or event.queue or "")
+    name = str(details.pop("schedule", None) or event.queue or "")
     link = f"/{'schedules' if kind == 'schedule' else 'topics' if kind in ('topic', 'group') else kind + 's'}/{name}"
     if kind in ("job", "message"):
-        link = f"/topics/{name}?from={event.first}" if "group" in more else f"/queues/{name}"
+        link = f"/topics/{name}?from={event.first}" if "group" in details else f"/queues/{name}"
         if event.count:
             name += f"/{event.first}" + (f"-{event.first + event.count - 1}" if event.count > 1 else "")
-            link = link if "group" in more else f"/jobs/{name}"
-    more.pop("failures", None)  # The job's own page shows its failures.
-    texts = [str(more.pop("reason", "") or more.pop("text", ""))]
-    texts += [_detail(key, value) for key, value in more.items() if value not in (None, "", [], {}, ())]
+            link = link if "group" in details else f"/jobs/{name}"
+
+    details.pop("failures", None)  # The job's own page shows its failures.
+    texts = [str(details.pop("reason", "") or details.pop("text", ""))]
+    texts += [_detail(key, value) for key, value in details.items() if value not in (None, "", [], {}, ())]
+
     if kind == "pool":
         name = str(event.more.get("pool", ""))
         link = "/pools"
@@ -107,7 +111,7 @@ def _line(event: Event, number: int) -> Line:
 def _detail(key: str, value: Any) -> str:
     """Format a field of an event for people, so that `due_ms` becomes a time, for example."""
     if isinstance(value, dict):
-        return ", ".join(_detail(str(name), each) for name, each in value.items())
+        return ", ".join(_detail(str(name), item) for name, item in value.items())
     if key.endswith("_ms") and isinstance(value, int):
         key = key.removesuffix("_ms")
         value = moment_text(value) if value >= MOMENT_MIN_MS else duration_text(value)

@@ -37,6 +37,7 @@ async def log_in(
     callers: Callers = request.app.state.callers
     secret = token.strip()
     host = host_of(request.scope)
+
     try:
         if not secret:
             secret = await callers.log_in(user, password, host)
@@ -44,9 +45,10 @@ async def log_in(
             pass
     except PenstockError as error:
         return _form(request, then, Problem.of(error), user)
+
     root: str = request.scope.get("root_path", "")
-    is_here = then.startswith(f"{root}/") and then[1:2] not in ("/", "\\")  # Prevent a redirect to another site.
-    response = RedirectResponse(then if is_here else f"{root}/", 303)
+    is_local = then.startswith(f"{root}/") and then[1:2] not in ("/", "\\")  # Prevent a redirect to another site.
+    response = RedirectResponse(then if is_local else f"{root}/", 303)
     set_cookie(request, response, secret)
     return response
 
@@ -77,8 +79,10 @@ def refused(request: Request, problem: Problem) -> Response:
 def _form(request: Request, then: str, problem: Problem | None, user: str = "") -> Response:
     callers: Callers = request.app.state.callers
     values = {"has_users": callers.has_users, "then": then, "problem": problem, "user": user}
-    has_shown = request.method == "POST" or "key" in request.query_params or cookie_name(request) in request.cookies
-    values["is_first"] = not has_shown  # If no credential was presented yet, the form shows no error.
+    has_credential = (
+        request.method == "POST" or "key" in request.query_params or cookie_name(request) in request.cookies
+    )
+    values["is_first"] = not has_credential  # If no credential was presented yet, the form shows no error.
     if problem is None:
         return templates.TemplateResponse(request, "login.html", values)
     return templates.TemplateResponse(request, "login.html", values, problem.status, problem.headers)

@@ -33,7 +33,7 @@ class Field(NamedTuple):
 
 def fields_of(options: Mapping[str, Any], overrides: Collection[str] | None = None) -> list[Field]:
     """Return the form fields for the options that `describe` returned for a queue, topic or table."""
-    found = []
+    fields = []
     for name, value in options.items():
         if (option := OPTIONS.get(name)) is not None:  # Skip unknown options, which a newer broker may have.
             kind = _plain(option.kind)
@@ -43,8 +43,10 @@ def fields_of(options: Mapping[str, Any], overrides: Collection[str] | None = No
             label = option.user_name.replace("_", " ")
             is_set = name in overrides if overrides is not None and option.on_messages else None
             is_default = value == option.default and not is_set
-            found.append(Field(name, label, _text(kind, value), option.help, choices, option.fixed, is_default, is_set))
-    return found
+            fields.append(
+                Field(name, label, _text(kind, value), option.help, choices, option.fixed, is_default, is_set)
+            )
+    return fields
 
 
 def changes_in(form: FormData, options: Mapping[str, Any]) -> dict[str, Any]:

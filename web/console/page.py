@@ -84,6 +84,7 @@ def page(path: str, template: str) -> Callable[[Page], Page]:
                 headers["X-Accel-Buffering"] = "no"  # Without this header, nginx would buffer the events.
                 return StreamingResponse(_follow(request, render), media_type=STREAM, headers=headers)
             response = HTMLResponse(await render("layout.html"), headers=headers)
+
             # Delete the cookie with the last action's result only on a real page load. The script of the previous page
             # may still send a request too.
             if NOTE in request.cookies and request.headers.get("sec-fetch-dest", "document") == "document":
@@ -98,7 +99,7 @@ def page(path: str, template: str) -> Callable[[Page], Page]:
 
 async def _follow(request: Request, render: Callable[[str], Awaitable[str]]) -> AsyncIterator[str]:
     """Yield server-sent events with the page's new content whenever it changes."""
-    sent = ""
+    last_content = ""
     while True:
         try:
             content = await render("live.html")
@@ -111,8 +112,8 @@ async def _follow(request: Request, render: Callable[[str], Awaitable[str]]) -> 
                 return
             yield _event("trouble", str(error))
         else:
-            yield _event("same") if content == sent else _event("message", content)
-            sent = content
+            yield _event("same") if content == last_content else _event("message", content)
+            last_content = content
         await next_interval()
 
 
@@ -129,19 +130,20 @@ def action(path: str) -> Callable[[Action], Action]:
     def register(function: Action) -> Action:
         async def act(request: Request) -> Response:
             view = await view_of(request)
-            then = _page_before(request, view)
+            next_path = _page_before(request, view)
             try:
                 async with request.form() as form:
-                    done = await function(view, form, **request.path_params)
-                if isinstance(done, Secret):
-                    return templates.TemplateResponse(request, "secret.html", done._asdict())
-                note = {"text": done.text, "link": done.link}
-                then = done.then or then
+                    result = await function(view, form, **request.path_params)
+                if isinstance(result, Secret):
+                    return templates.TemplateResponse(request, "secret.html", result._asdict())
+                message = {"text": result.text, "link": result.link}
+                next_path = result.then or next_path
             except PenstockError as error:
-                note = {"error": str(error)}
+                message = {"error": str(error)}
+
             view.sampler.forget()
-            response = RedirectResponse(f"{view.root}{then}", 303)
-            texts = {name: cut(text, NOTE_MAX) for name, text in note.items()}
+            response = RedirectResponse(f"{view.root}{next_path}", 303)
+            texts = {name: cut(text, NOTE_MAX) for name, text in message.items()}
             cookie = quote(json.dumps(texts))
             response.set_cookie(NOTE, cookie, path=view.root or "/", httponly=True, samesite="strict")
             return response
@@ -174,12 +176,12 @@ def confirm(form: FormData, name: str) -> None:
 def note_of(request: Request) -> Mapping[str, str]:
     """Return the result of the last action from its cookie, or {} if there is none."""
     try:
-        note = json.loads(unquote(request.cookies.get(NOTE, "{}")))
+        result = json.loads(unquote(request.cookies.get(NOTE, "{}")))
     except (ValueError, RecursionError):
         return {}
     # Other servers on this host can set cookies too, so refuse a link that would lead to another site.
-    is_ours = isinstance(note, dict) and re.match(r"(/[^/\\]|$)", str(note.get("link", "")))
-    return note if is_ours else {}
+    is_safe = isinstance(result, dict) and re.match(r"(/[^/\\]|$)", str(result.get("link", "")))
+    return result if is_safe else {}
 
 
 async def view_of(request: Request) -> View:

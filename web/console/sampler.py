@@ -39,7 +39,7 @@ class Sample(NamedTuple):
 
 
 class _Answer(NamedTuple):
-    """A cached answer. `asked_at` is when the query started, and `found` is its future, which may still be pending."""
+    """A cached query. `asked_at` is when the query started, and `future` gets its answer, and may still be pending."""
 
     asked_at: float
     found: asyncio.Future[Any]
@@ -62,18 +62,19 @@ class Sampler:
         self._opened_at = self._looked_at = 0.0
         self._answers: dict[Hashable, _Answer] = {}
 
-    async def shared(self, question: Hashable, ask: Callable[[], Awaitable[T]]) -> T:
-        """Return the cached answer for the key `question`, or call `ask` if there is no fresh answer."""
+    async def shared(self, key: Hashable, fetch: Callable[[], Awaitable[T]]) -> T:
+        """Return the cached answer for the key `key`, or call `fetch` if there is no fresh answer."""
         self._forget(time.monotonic() - FRESH_S)
-        answer = self._answers.get(question)
-        if answer is None:
-            answer = self._answers[question] = _Answer(time.monotonic(), asyncio.ensure_future(ask()))
+        query = self._answers.get(key)
+        if query is None:
+            query = self._answers[key] = _Answer(time.monotonic(), asyncio.ensure_future(fetch()))
             # Retrieve the exception, to avoid an asyncio warning if every waiting page has been closed.
-            answer.found.add_done_callback(lambda done: done.cancelled() or done.exception())
-        found: T = await asyncio.shield(answer.found)
+            query.found.add_done_callback(lambda done: done.cancelled() or done.exception())
+
+        value: T = await asyncio.shield(query.found)
         # All pages that waited for this answer wake up together, so let other users' requests run in between.
         await self._turns.next()
-        return found
+        return value
 
     def forget(self) -> None:
         """Discard the cached answers from the broker, because the user has just changed something."""
@@ -83,17 +84,15 @@ class Sampler:
     def _forget(self, until: float) -> None:
         """Discard answers requested up to `until`. Keep pending queries, so that no query runs twice at once."""
         self._answers = {
-            question: answer
-            for question, answer in self._answers.items()
-            if answer.asked_at > until or not answer.found.done()
+            key: query for key, query in self._answers.items() if query.asked_at > until or not query.found.done()
         }
 
     def kept(self, name: str, make: Callable[[], T]) -> T:
         """Return the value stored under `name`, calling `make` to create it the first time."""
         if name not in self._kept:
             self._kept[name] = make()
-        kept: T = self._kept[name]
-        return kept
+        value: T = self._kept[name]
+        return value
 
     async def overview(self) -> AsyncOverview:
         """Return the counts of all queues and topics."""
@@ -108,6 +107,7 @@ class Sampler:
         elif time.monotonic() - self._looked_at > GAP_S:  # The rates would be the mean of the whole pause.
             await self._overview.refresh()
             await asyncio.sleep(FIRST_S)
+
         self._looked_at = time.monotonic()
         await self._overview.refresh()
         self._keep(self._overview)
@@ -116,12 +116,14 @@ class Sampler:
     def _keep(self, overview: AsyncOverview) -> None:
         if self.samples and self.samples[0].at < self._opened_at + FRESH_S:
             self.samples.popleft()  # Drop the very first sample, whose rates cover too short a period.
+
         totals = overview.totals
-        busy = [it for it in overview.queues.values() if it.published_rate or it.settled_rate]
+        busy = [row for row in overview.queues.values() if row.published_rate or row.settled_rate]
         if len(busy) > BUSIEST_MAX:
-            busy = nlargest(BUSIEST_MAX, busy, key=lambda it: it.published_rate + it.settled_rate)
-        rates = {it.name: (it.published_rate, it.settled_rate) for it in busy}
+            busy = nlargest(BUSIEST_MAX, busy, key=lambda row: row.published_rate + row.settled_rate)
+        rates = {row.name: (row.published_rate, row.settled_rate) for row in busy}
         self.samples.append(Sample(overview.at, totals.published_rate, totals.settled_rate, rates))
+
         while self.samples[0].at < overview.at - CHART_S - INTERVAL_S:
             self.samples.popleft()
 

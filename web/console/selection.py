@@ -17,11 +17,11 @@ T = TypeVar("T")
 
 PAGE: Final = 50  # The number of rows per page.
 STATES: Final[Mapping[str, tuple[str, Callable[[QueueCounts], bool]]]] = {
-    "": ("all", lambda it: True),
-    "dead": ("with dead jobs", lambda it: it.dead > 0),
-    "late": ("late", lambda it: is_late(it)),
-    "paused": ("paused", lambda it: it.paused),
-    "busy": ("busy", lambda it: it.leased > 0 or it.settled_rate > 0),
+    "": ("all", lambda row: True),
+    "dead": ("with dead jobs", lambda row: row.dead > 0),
+    "late": ("late", lambda row: is_late(row)),
+    "paused": ("paused", lambda row: row.paused),
+    "busy": ("busy", lambda row: row.leased > 0 or row.settled_rate > 0),
 }
 _SEPARATOR = re.compile(r"[-._]")
 
@@ -53,34 +53,34 @@ def sorting(view: View, default: str, columns: Iterable[str]) -> tuple[str, bool
 
     Names sort ascending and numbers descending by default. A leading "-" reverses the order.
     """
-    given = view.arg("sort", default)
-    column = given.removeprefix("-")
+    text = view.arg("sort", default)
+    column = text.removeprefix("-")
     if column not in columns:
-        given = column = default
-    return column, (column != "name") != given.startswith("-")
+        text = column = default
+    return column, (column != "name") != text.startswith("-")
 
 
-def sorted_by(rows: Iterable[QueueCounts], column: str, is_falling: bool) -> list[QueueCounts]:
+def sorted_by(rows: Iterable[QueueCounts], column: str, is_descending: bool) -> list[QueueCounts]:
     """Sort the rows by `column`, breaking ties by name."""
-    found = sorted(rows, key=lambda it: it.name)
-    if column != "name" or is_falling:
-        found.sort(key=lambda it: _sort_key(getattr(it, column)), reverse=is_falling)
-    return found
+    ordered = sorted(rows, key=lambda row: row.name)
+    if column != "name" or is_descending:
+        ordered.sort(key=lambda row: _sort_key(getattr(row, column)), reverse=is_descending)
+    return ordered
 
 
 def _sort_key(value: Any) -> Any:
     return -1.0 if value is None else value
 
 
-def grouped(rows: Iterable[QueueCounts], fixed: str) -> dict[str, list[QueueCounts]]:
-    """Group rows by name prefix, such as "tenant-*". A prefix ends at the first "-", "." or "_" after `fixed`.
+def grouped(rows: Iterable[QueueCounts], common_prefix: str) -> dict[str, list[QueueCounts]]:
+    """Group rows by name prefix, such as "tenant-*". A prefix ends at the first "-", "." or "_" after `common_prefix`.
 
     A group with only one row is keyed by that row's name.
     """
     groups: dict[str, list[QueueCounts]] = {}
     for row in rows:
-        found = _SEPARATOR.search(row.name, len(fixed)) if row.name.startswith(fixed) else None
-        groups.setdefault(row.name if found is None else f"{row.name[: found.end()]}*", []).append(row)
+        separator = _SEPARATOR.search(row.name, len(common_prefix)) if row.name.startswith(common_prefix) else None
+        groups.setdefault(row.name if separator is None else f"{row.name[: separator.end()]}*", []).append(row)
     return {name if len(group) > 1 else group[0].name: group for name, group in groups.items()}
 
 

@@ -52,28 +52,29 @@ class Squares(NamedTuple):
 
 
 def by_status(jobs: Iterable[Neighbours]) -> Squares:
-    runs = [(each.status, each.count) for each in jobs]
+    runs = [(run.status, run.count) for run in jobs]
     return _drawn(runs, {status: status for status in STATUSES}, _sizes(runs))
 
 
 def by_duration(jobs: Sequence[Neighbours]) -> Squares:
     """Draw the jobs by run time, in levels relative to the median, so that unusually slow jobs stand out."""
-    known = sorted((each.ms, each.count) for each in jobs if each.ms is not None)
-    running_totals = [*accumulate(count for _, count in known)]
-    median_ms = known[bisect_left(running_totals, running_totals[-1] / 2)][0] if known else 0
-    ends = [share * median_ms for share in LEVELS]
-    runs = [("none" if each.ms is None else f"level{1 + bisect_left(ends, each.ms)}", each.count) for each in jobs]
-    labels = {f"level{level}": f"up to {age_text(end / 1000)}" for level, end in enumerate(ends, 1)}
-    return _drawn(runs, {**labels, f"level{1 + len(ends)}": "longer", "none": "no duration"}, _sizes(runs))
+    durations = sorted((run.ms, run.count) for run in jobs if run.ms is not None)
+    running_totals = [*accumulate(count for _, count in durations)]
+    median_ms = durations[bisect_left(running_totals, running_totals[-1] / 2)][0] if durations else 0
+
+    bounds = [factor * median_ms for factor in LEVELS]
+    runs = [("none" if run.ms is None else f"level{1 + bisect_left(bounds, run.ms)}", run.count) for run in jobs]
+    labels = {f"level{level}": f"up to {age_text(bound / 1000)}" for level, bound in enumerate(bounds, 1)}
+    return _drawn(runs, {**labels, f"level{1 + len(bounds)}": "longer", "none": "no duration"}, _sizes(runs))
 
 
 def by_worst(parts: Iterable[Part]) -> Squares:
     """Draw one square for each block of jobs, showing the worst status in the block."""
     counts: Counter[str] = Counter()
     runs = []
-    for each in parts:
-        counts.update(each.counts)
-        runs.append((next(status for status in STATUSES if each.counts.get(status)), 1))
+    for part in parts:
+        counts.update(part.counts)
+        runs.append((next(status for status in STATUSES if part.counts.get(status)), 1))
     return _drawn(runs, {status: status for status in STATUSES}, counts)
 
 
@@ -90,7 +91,8 @@ def _drawn(runs: Sequence[Run], labels: Mapping[str, str], counts: Mapping[str, 
     `labels` names the shapes in legend order, and `counts` gives the number of jobs for each shape.
     """
     size = sum(count for _, count in runs)
-    columns = next((columns for most, columns in COLUMNS if size <= most), COLUMNS_MAX)
+    columns = next((columns for size_max, columns in COLUMNS if size <= size_max), COLUMNS_MAX)
+
     paths: dict[str, list[str]] = {shape: [] for shape in labels}
     index = 0
     for shape, count in runs:
@@ -100,5 +102,6 @@ def _drawn(runs: Sequence[Run], labels: Mapping[str, str], counts: Mapping[str, 
             length = min(end - index, columns - column)
             paths[shape].append(f"M{column} {row}.5h{length}")
             index += length
+
     marks = [Marks(shape, label, counts[shape], Markup("".join(paths[shape]))) for shape, label in labels.items()]
-    return Squares(columns, -(-size // columns), [each for each in marks if each.count])
+    return Squares(columns, -(-size // columns), [mark for mark in marks if mark.count])

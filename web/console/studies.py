@@ -58,9 +58,11 @@ async def study_of(view: View, queue: str, spans: Sequence[Span], version: Any) 
     cache[key] = cached = cache.pop(key, None) or _Cached()
     if len(cache) > STUDIES_MAX and (oldest := cache.pop(next(iter(cache)))).reading is not None:
         oldest.reading.cancel()
+
     if cached.reading is None and (cached.study is None or time.monotonic() >= cached.study.fresh_until):
         cached.reading = asyncio.ensure_future(_read(view, queue, spans))
         cached.reading.add_done_callback(lambda done: done.cancelled() or done.exception())
+
     if (reading := cached.reading) is not None:
         await asyncio.wait([reading], timeout=PATIENCE_S)
         if reading.done() and not reading.cancelled():
@@ -70,27 +72,30 @@ async def study_of(view: View, queue: str, spans: Sequence[Span], version: Any) 
 
 
 async def _read(view: View, queue: str, spans: Sequence[Span]) -> Study:
-    began_s = time.monotonic()
+    started_s = time.monotonic()
     timeline = Timeline()
     summary = await view.client._run(Summary(queue, spans).read(spans, timeline.add))
     html = Markup(study_panels(summary, timeline.data(summary), view.root))  # `study_panels` escapes
     now_s = time.monotonic()
-    rest_s = (REST if summary.unfinished else REST_FINISHED) * (now_s - began_s)
-    return Study(summary, html, now_s + max(FRESH_S, rest_s))
+    pause_s = (REST if summary.unfinished else REST_FINISHED) * (now_s - started_s)
+    return Study(summary, html, now_s + max(FRESH_S, pause_s))
 
 
 def latest_spans(summary: Summary, spans: Sequence[Span]) -> list[Span]:
     """Return the jobs in `spans` in the same order, with each retried job replaced by its latest retry."""
-    again = {first + at: retry + at for first, count, retry in summary.retries for at in range(count)}
-    found: list[Span] = []
-    retries = set(again.values())  # `spans` may include a retry, which is shown in the place of its original.
+    retry_by_offset = {
+        first + index: retry + index for first, count, retry in summary.retries for index in range(count)
+    }
+    latest: list[Span] = []
+    retries = set(retry_by_offset.values())  # `spans` may include a retry, which is shown in the place of its original.
+
     for offset in (offset for first, count in spans for offset in range(first, first + count)):
         if offset in retries:
             continue
-        while offset in again:
-            offset = again[offset]
-        found.append((found[-1][0], found.pop()[1] + 1) if found and sum(found[-1]) == offset else (offset, 1))
-    return found
+        while offset in retry_by_offset:
+            offset = retry_by_offset[offset]
+        latest.append((latest[-1][0], latest.pop()[1] + 1) if latest and sum(latest[-1]) == offset else (offset, 1))
+    return latest
 
 
 class Recent(NamedTuple):
@@ -107,28 +112,31 @@ class Recent(NamedTuple):
 
 async def recent_studies(view: View, queues: Sequence[QueueCounts], limit: int) -> list[Recent]:
     """Return the newest studies of the queues that have the most unfinished jobs, or were used most."""
-    used = (it for it in queues if it.kind == QUEUE and it.published and not it.name.endswith(DEAD_SUFFIX))
-    chosen = nlargest(QUEUES_MAX, used, key=lambda it: (it.ready + it.leased, it.published))
-    found = await asyncio.gather(*(_arrays_in(view, it.name, limit) for it in chosen))
-    newest = nlargest(limit, (each for some in found for each in some), key=lambda each: each.submitted_ms)
-    return await asyncio.gather(*(_with_failures(view, each) for each in newest))
+    used_queues = (row for row in queues if row.kind == QUEUE and row.published and not row.name.endswith(DEAD_SUFFIX))
+    chosen = nlargest(QUEUES_MAX, used_queues, key=lambda row: (row.ready + row.leased, row.published))
+    per_queue = await asyncio.gather(*(_arrays_in(view, row.name, limit) for row in chosen))
+    newest = nlargest(limit, (array for arrays in per_queue for array in arrays), key=lambda array: array.submitted_ms)
+    return await asyncio.gather(*(_with_failures(view, array) for array in newest))
 
 
 async def studies_in(view: View, queue: str, limit: int) -> list[Recent]:
     """Return the newest studies of one queue, as far as the user may see them."""
-    return await asyncio.gather(*(_with_failures(view, each) for each in await _arrays_in(view, queue, limit)))
+    return await asyncio.gather(*(_with_failures(view, array) for array in await _arrays_in(view, queue, limit)))
 
 
 async def _with_failures(view: View, array: Recent) -> Recent:
     """Count the dead and cancelled jobs of an array. This takes one request, so that a page cannot load the broker."""
     queue, ((first, count),) = parse_array_id(array.id)
     with suppress(NotFound, PermissionDenied):
-        steps = partial(ask, "job_ranges", queue=queue, offset=first, count=count)
-        body = await view.sampler.shared(("failures", array.id), lambda: view.client._run(steps()))
-        counts = {status: sum(it[1] for it in body["ranges"] if it[2] == status) for status in ("dead", "cancelled")}
+        make_request = partial(ask, "job_ranges", queue=queue, offset=first, count=count)
+        body = await view.sampler.shared(("failures", array.id), lambda: view.client._run(make_request()))
+        counts = {
+            status: sum(job_range[1] for job_range in body["ranges"] if job_range[2] == status)
+            for status in ("dead", "cancelled")
+        }
         text = ", ".join(f"{number:,} {status}" for status, number in counts.items() if number)
-        if (seen := body["next"] - first) < count:
-            text = f"{text or 'none dead'} among the first {seen:,}"
+        if (examined := body["next"] - first) < count:
+            text = f"{text or 'none dead'} among the first {examined:,}"
         return array._replace(failures=text)
     return array
 
@@ -137,10 +145,13 @@ async def _arrays_in(view: View, queue: str, limit: int) -> list[Recent]:
     # The queue may just have been deleted, and a broker older than 0.4.0 does not know the request.
     with suppress(NotFound, PermissionDenied, ProtocolError):
         if view.may("job_arrays", queue):
-            steps = partial(ask, "job_arrays", queue=queue, limit=limit)
-            body = await view.sampler.shared(("studies", queue, limit), lambda: view.client._run(steps()))
+            make_request = partial(ask, "job_arrays", queue=queue, limit=limit)
+            body = await view.sampler.shared(("studies", queue, limit), lambda: view.client._run(make_request()))
             names = Recent._fields[1:-1]
-            return [Recent(array_id(queue, [(it["first"], it["count"])]), *map(it.get, names)) for it in body["arrays"]]
+            return [
+                Recent(array_id(queue, [(array["first"], array["count"])]), *map(array.get, names))
+                for array in body["arrays"]
+            ]
     return []
 
 

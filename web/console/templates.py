@@ -38,13 +38,13 @@ def cut(text: str, size: int) -> str:
 def linked(text: str, root: str, queues: Collection[str] | None = None) -> Markup:
     """Return `text` as HTML with job ids turned into links. If `queues` is given, link only the ids in those queues."""
     parts = []
-    at = 0
-    for found in JOB_IDS.finditer(text := visible(text)):
-        if queues is None or found[1] in queues:
-            link = Markup('<a href="{}/jobs/{}">{}</a>').format(root, found[0], found[0])
-            parts += [escape(text[at : found.start()]), link]
-            at = found.end()
-    return Markup("").join([*parts, escape(text[at:])])
+    position = 0
+    for match in JOB_IDS.finditer(text := visible(text)):
+        if queues is None or match[1] in queues:
+            link = Markup('<a href="{}/jobs/{}">{}</a>').format(root, match[0], match[0])
+            parts += [escape(text[position : match.start()]), link]
+            position = match.end()
+    return Markup("").join([*parts, escape(text[position:])])
 
 
 def time_tag(at_ms: int | None, style: str = "time") -> Markup:
@@ -54,16 +54,16 @@ def time_tag(at_ms: int | None, style: str = "time") -> Markup:
     """
     if not at_ms:
         return Markup("&ndash;")
-    at = datetime_of(at_ms)
-    text = f"{at:%H:%M:%S}" if style == "time" else f"{at:%Y-%m-%d %H:%M}"
-    iso = at.isoformat(timespec="milliseconds").replace("+00:00", "Z")
+    moment = datetime_of(at_ms)
+    text = f"{moment:%H:%M:%S}" if style == "time" else f"{moment:%Y-%m-%d %H:%M}"
+    iso = moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
     return Markup('<time datetime="{}" title="{}" data-style="{}">{} UTC</time>').format(iso, iso, style, text)
 
 
 def query_text(args: Mapping[str, Any]) -> str:
     """Return a query string, including the "?", for the arguments that have a value."""
-    given = {name: str(value) for name, value in args.items() if value not in (None, "")}
-    text = "&".join(f"{quote(name)}={quote(value, safe=':,*')}" for name, value in given.items())
+    present = {name: str(value) for name, value in args.items() if value not in (None, "")}
+    text = "&".join(f"{quote(name)}={quote(value, safe=':,*')}" for name, value in present.items())
     return f"?{text}" if text else ""
 
 

@@ -21,8 +21,9 @@ def time_in(form: Mapping[str, Any], field: str) -> datetime:
     now = datetime.now(UTC)
     if name:
         return past_moment(text, now.astimezone(_zone(name)), field)
-    found = [_read(text, now.astimezone(zone), field) for zone in FAR_APART]
-    if found[0] == found[1]:
+
+    moments = [_read(text, now.astimezone(zone), field) for zone in FAR_APART]
+    if moments[0] == moments[1]:
         return past_moment(text, now, field)
     raise InvalidArgument(f"{field} is {shown(text)}, which has no time zone", "give a time such as 2026-01-31T12:00Z")
 

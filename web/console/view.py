@@ -62,15 +62,15 @@ class View:
         """
         if name not in self.state:
             self.state[name] = make()
-        kept: T = self.state[name]
-        return kept
+        value: T = self.state[name]
+        return value
 
-    async def asked(self, name: str, ask: Callable[[], Awaitable[T]]) -> T:
-        """Await `ask` the first time, and reuse its answer for as long as this page stays open."""
+    async def asked(self, name: str, fetch: Callable[[], Awaitable[T]]) -> T:
+        """Await `fetch` the first time, and reuse its answer for as long as this page stays open."""
         if name not in self.state:
-            self.state[name] = await ask()
-        kept: T = self.state[name]
-        return kept
+            self.state[name] = await fetch()
+        value: T = self.state[name]
+        return value
 
     async def described(self, name: str, kind: str) -> Any:
         """Describe the queue, topic or table `name`. Raise NotFound if it does not exist or its type is not `kind`."""
@@ -90,9 +90,9 @@ class View:
         Pages use this only to hide buttons that would not work. The broker enforces the permissions.
         """
         rule = OPERATIONS[operation].rule
-        who = self.identity
+        identity = self.identity
         needed = rule.rights | ({rule.own} if rule.own else set())
-        if who.user is None or not needed:
+        if identity.user is None or not needed:
             return True
-        limits = [grants for grants in (who.grants, who.scope) if grants is not None]
+        limits = [grants for grants in (identity.grants, identity.scope) if grants is not None]
         return all(needed & rights_on(name, map(Grant.parse, grants)) for grants in limits)

@@ -18,10 +18,10 @@ _numbers = count(1)
 class Work:
     """A bulk action that runs in the background.
 
-    `parts` performs the action and yields the number of items in each batch. `total` is the number of items, if known.
+    `batches` performs the action and yields the number of items in each batch. `total` is the overall number, if known.
     """
 
-    def __init__(self, title: str, parts: AsyncIterator[int], total: int | None = None) -> None:
+    def __init__(self, title: str, batches: AsyncIterator[int], total: int | None = None) -> None:
         self.id = next(_numbers)
         self.title = title
         self.total = total
@@ -29,11 +29,11 @@ class Work:
         self.error = ""
         self.ended_at: float | None = None
         self._is_stopped = False
-        self._task = asyncio.create_task(self._run(parts))
+        self._task = asyncio.create_task(self._run(batches))
 
-    async def _run(self, parts: AsyncIterator[int]) -> None:
+    async def _run(self, batches: AsyncIterator[int]) -> None:
         try:
-            async for number in parts:
+            async for number in batches:
                 self.done += number
                 if self._is_stopped:
                     break

@@ -32,12 +32,12 @@ def _verdict(info: ClusterInfo) -> tuple[str, str]:
     voters, answering, spare = info.majority
     if voters == 1:
         return "Single node: while it is down, clients cannot publish or receive.", "quiet"
-    found = f"{answering} of {voters} voters answer."
+    summary = f"{answering} of {voters} voters answer."
     if spare < 0:
-        return f"{found} That is not a majority: nothing can be confirmed until another node is back.", "bad"
+        return f"{summary} That is not a majority: nothing can be confirmed until another node is back.", "bad"
     if spare == 0:
-        return f"{found} If one more node fails, all writes stop.", "bad"
-    return f"{found} The broker can survive the loss of {spare} more.", "good" if answering == voters else "warn"
+        return f"{summary} If one more node fails, all writes stop.", "bad"
+    return f"{summary} The broker can survive the loss of {spare} more.", "good" if answering == voters else "warn"
 
 
 @action("/cluster/{node:int}/transfer")
@@ -59,5 +59,7 @@ async def remove(view: View, form: FormData, node: int) -> Done:
 
 @action("/cluster/snapshot")
 async def snapshot(view: View, form: FormData) -> Done:
-    made = await view.client.snapshot_node()
-    return Done(f"Node {made.node} has written a checkpoint, and {made.entries:,} log entries were deleted.")
+    checkpoint = await view.client.snapshot_node()
+    return Done(
+        f"Node {checkpoint.node} has written a checkpoint, and {checkpoint.entries:,} log entries were deleted."
+    )

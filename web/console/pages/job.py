@@ -35,23 +35,30 @@ class Step(NamedTuple):
 async def job(view: View, queue: str, offset: int) -> dict[str, Any]:
     handle = view.client.job(f"{queue}/{offset}")
     details = await handle.describe()
-    is_over = details.status not in UNFINISHED
+    is_finished = details.status not in UNFINISHED
     result = await view.asked("result", lambda: _result(handle, details)) if details.status == JobStatus.DONE else ""
-    is_waiting = not is_over and details.status != JobStatus.RUNNING
+    is_waiting = not is_finished and details.status != JobStatus.RUNNING
+
     is_pickled = details.call and not str(details.task).startswith(FUNCTION)
-    shown = masked(details.task, details.arguments)
-    plain = None if shown is not details.arguments and shown != details.arguments else json_text(shown)
+    masked_arguments = masked(details.task, details.arguments)
+    editable = (
+        None
+        if masked_arguments is not details.arguments and masked_arguments != details.arguments
+        else json_text(masked_arguments)
+    )
     return {
         "it": details,
         "queue": queue,
         # The template turns job ids into links only if they belong to these queues.
         "queues": {queue, *(parent.rpartition("/")[0] for parent in details.parents)},
-        "is_over": is_over,
+        "is_over": is_finished,
         "steps": [*_steps(details)],
-        "arguments": details.call if is_pickled else "" if shown is None else value_text(shown),
+        "arguments": details.call if is_pickled else "" if masked_arguments is None else value_text(masked_arguments),
         "debug": as_typed(f"penstock job debug {details.id}"),
-        "editable": plain,
-        "copy": await view.asked("copy", lambda: _copy(view, queue, details)) if plain and shown is not None else None,
+        "editable": editable,
+        "copy": await view.asked("copy", lambda: _copy(view, queue, details))
+        if editable and masked_arguments is not None
+        else None,
         "result": result,
         "first": await view.asked("first", lambda: _first(handle)) if details.status == JobStatus.CANCELLED else None,
         "reasons": [reason.text for reason in await handle.explain()] if is_waiting else [],
@@ -67,8 +74,8 @@ async def _result(handle: Any, details: JobDetails) -> str:
         if size > BYTES_MAX:
             return as_typed(f"{size:,} bytes: penstock job result {handle.id} prints them")
         parts = plain_result(details, result := handle.outcome.result())
-        if any(it is not ... for it in parts.values()):
-            return "\n".join(f"{key}: {'(an object)' if it is ... else repr(it)}" for key, it in parts.items())
+        if any(value is not ... for value in parts.values()):
+            return "\n".join(f"{key}: {'(an object)' if value is ... else repr(value)}" for key, value in parts.items())
         return value_text(result)
     except PenstockError as error:  # The result has expired.
         return error.message
@@ -77,19 +84,19 @@ async def _result(handle: Any, details: JobDetails) -> str:
 async def _first(handle: Any) -> dict[str, Any] | None:
     """Return the first error of the pipeline, if that has cancelled the job."""
     await handle.wait(0)
-    if (found := handle.outcome._first) is None:
+    if (first_error := handle.outcome._first) is None:
         return None
-    cause = (handle.outcome.error.__cause__ or handle.outcome.error) if found[0].status else None
-    return {"job": found[0], "message": cause and cause.message, "traceback": getattr(cause, "traceback", "")}
+    cause = (handle.outcome.error.__cause__ or handle.outcome.error) if first_error[0].status else None
+    return {"job": first_error[0], "message": cause and cause.message, "traceback": getattr(cause, "traceback", "")}
 
 
 def _steps(details: JobDetails) -> Iterator[Step]:
-    before = 0
+    previous_ms = 0
     for step in details.history:
         texts = [step.by and f"by {step.by}", step.reason]
-        after = age_text((step.at_ms - before) / 1000) if before else ""
+        after = age_text((step.at_ms - previous_ms) / 1000) if previous_ms else ""
         yield Step(step.at_ms, step_word(step.what, step.attempt), after, step.attempt, ": ".join(filter(None, texts)))
-        before = step.at_ms
+        previous_ms = step.at_ms
 
 
 async def _copy(view: View, queue: str, details: JobDetails) -> dict[str, Any]:
@@ -113,13 +120,14 @@ async def retry(view: View, form: FormData, queue: str, offset: int) -> Done:
     fresh = bool(form.get("fresh"))
     details = await job.describe()
     if details.status == JobStatus.CANCELLED and not details.retried_as:
-        (again,) = await view.client.job_array(job.id).retry(fresh=fresh, status=JobStatus.CANCELLED)
+        (new_job,) = await view.client.job_array(job.id).retry(fresh=fresh, status=JobStatus.CANCELLED)
     else:
-        again = await job.retry(fresh=fresh)
-    more = (
+        new_job = await job.retry(fresh=fresh)
+
+    hint = (
         f" To revive {details.dependents[0]}, retry it or the last job of its pipeline." if details.dependents else ""
     )
-    return Done(f"{queue}/{offset} was submitted again as {again.id}.{more}", f"/jobs/{again.id}")
+    return Done(f"{queue}/{offset} was submitted again as {new_job.id}.{hint}", f"/jobs/{new_job.id}")
 
 
 @action("/jobs/{queue}/submit")

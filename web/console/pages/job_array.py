@@ -50,10 +50,12 @@ async def job_array(view: View, queue: str, parts: str) -> dict[str, Any]:
     # The cached info may be stale, so ask the broker again before failing.
     if last >= info.next and last >= (info := await view.client.describe(queue)).next:
         raise NotFound(f"job {queue}/{last} does not exist", f"there are {queue}/0 to {info.next - 1}")
+
     has_durations = view.arg("by") == "duration" and total <= SQUARES_MAX
-    size = 1 if total <= SQUARES_MAX else -(-total // (SQUARES_MAX * BLOCK)) * BLOCK
+    jobs_per_square = 1 if total <= SQUARES_MAX else -(-total // (SQUARES_MAX * BLOCK)) * BLOCK
     failed: Sequence[Row] = ()
     retried = (await view.sampler.shared(("statuses", queue), lambda: view.client.count_jobs(queue)))[RETRIED]
+
     try:
         study = await study_of(view, queue, spans, retried)
         is_reading = True
@@ -61,24 +63,28 @@ async def job_array(view: View, queue: str, parts: str) -> dict[str, Any]:
         study = None
         is_reading = False
     retries = [] if study is None else study.summary.retries
+
     try:
-        if size == 1:
+        if jobs_per_square == 1:
             spans = latest_spans(study.summary, spans) if study is not None and retries else spans
             total = sum(count for _, count in spans)
             # Read the retried jobs too, since a few long ranges take fewer requests than many short ones.
-            whole = distinct([*spans, *((first, count) for first, count, _ in retries)])
-            jobs = _in_order(await _jobs(view, queue, whole, has_durations, retried), spans)
+            all_spans = distinct([*spans, *((first, count) for first, count, _ in retries)])
+            jobs = _in_order(await _jobs(view, queue, all_spans, has_durations, retried), spans)
             squares = by_duration(jobs) if has_durations else by_status(jobs)
             counts = count_by_status(jobs)
             failed = await _failed(view, queue, jobs)
         else:
             spans = distinct([*spans, *((retry, count) for _, count, retry in retries)]) if retries else spans
-            found = [part for span in spans for part in await view.client._run(job_parts(queue, span, size))]
-            squares = by_worst(found)
-            counts = sum((Counter(part.counts) for part in found), Counter())
+            summaries = [
+                summary for span in spans for summary in await view.client._run(job_parts(queue, span, jobs_per_square))
+            ]
+            squares = by_worst(summaries)
+            counts = sum((Counter(summary.counts) for summary in summaries), Counter())
     except ProtocolError as error:
         hint = f"upgrade it; `penstock job list {queue}` shows the jobs"
         raise InvalidArgument("this node is of an earlier release, which cannot show several jobs", hint) from error
+
     missing = {status: count for status, count in counts.items() if count and status not in (JobStatus.DONE, RETRIED)}
     has_retries = bool(retries or counts[RETRIED])
     command = f"penstock job result {shlex.quote(id)}{' --latest' if has_retries else ''} --csv study.csv"
@@ -86,7 +92,7 @@ async def job_array(view: View, queue: str, parts: str) -> dict[str, Any]:
         "queue": queue,
         "id": id,
         "total": total,
-        "size": size,
+        "size": jobs_per_square,
         "spans": ",".join(f"{first}-{first + count - 1}" for first, count in spans),
         "squares": squares,
         "has_durations": has_durations,
@@ -105,16 +111,16 @@ async def job_array(view: View, queue: str, parts: str) -> dict[str, Any]:
 
 def _in_order(jobs: Sequence[Neighbours], spans: Sequence[Span]) -> list[Neighbours]:
     """Return the statuses of the jobs in `spans`, in that order. `jobs` has their statuses in offset order."""
-    found = []
+    ordered = []
     for first, count in spans:
-        at = bisect_right(jobs, first, key=lambda each: each.first) - 1
+        index = bisect_right(jobs, first, key=lambda run: run.first) - 1
         end = first + count
         while first < end:
-            stop = min(end, jobs[at].first + jobs[at].count)
-            found.append(jobs[at]._replace(first=first, count=stop - first))
-            at = at + 1
+            stop = min(end, jobs[index].first + jobs[index].count)
+            ordered.append(jobs[index]._replace(first=first, count=stop - first))
+            index = index + 1
             first = stop
-    return found
+    return ordered
 
 
 async def _jobs(view: View, queue: str, spans: Sequence[Span], has_durations: bool, retried: int) -> list[Neighbours]:
@@ -122,19 +128,20 @@ async def _jobs(view: View, queue: str, spans: Sequence[Span], has_durations: bo
 
     Blocks in which all jobs have finished are cached, until the queue's number of `retried` jobs changes.
     """
-    known: dict[Span, list[Neighbours]] = view.kept("jobs", dict)
+    cached: dict[Span, list[Neighbours]] = view.kept("jobs", dict)
     if view.state.get("retried") != retried:
-        known.clear()
+        cached.clear()
         view.state["retried"] = retried
-    found: list[Neighbours] = []
-    for part in _blocks(spans):
-        some = known.get(part)
-        if some is None:
-            some = await view.client._run(job_status_runs(queue, part, has_durations))
-            if not any(each.status in UNFINISHED for each in some):
-                known[part] = some
-        found += some
-    return found
+
+    statuses: list[Neighbours] = []
+    for block in _blocks(spans):
+        runs = cached.get(block)
+        if runs is None:
+            runs = await view.client._run(job_status_runs(queue, block, has_durations))
+            if not any(run.status in UNFINISHED for run in runs):
+                cached[block] = runs
+        statuses += runs
+    return statuses
 
 
 def _blocks(spans: Sequence[Span]) -> Iterator[Span]:
@@ -148,23 +155,25 @@ def _blocks(spans: Sequence[Span]) -> Iterator[Span]:
 
 async def _failed(view: View, queue: str, jobs: Sequence[Neighbours]) -> Sequence[Row]:
     """Return the rows of the first dead jobs, with their errors."""
-    dead = [at for each in jobs if each.status == JobStatus.DEAD for at in range(each.first, each.first + each.count)]
+    dead = [
+        offset for run in jobs if run.status == JobStatus.DEAD for offset in range(run.first, run.first + run.count)
+    ]
     dead = sorted({*dead[:ROWS]})
     if view.state.get("dead") != dead:
         view.state["dead"], view.state["failed"] = dead, await _found(view, queue, dead)
-    found: Sequence[Row] = view.state["failed"]
-    return found
+    rows: Sequence[Row] = view.state["failed"]
+    return rows
 
 
 async def _found(view: View, queue: str, dead: Sequence[int]) -> Sequence[Row]:
     rows: list[JobRow] = []
     after = dead[-1] + 1 if dead else 0
     while dead and after > dead[0]:
-        some = await view.client.search_jobs(queue, status=JobStatus.DEAD, limit=ROWS, after=after, arguments=True)
-        rows += [job for job in some.jobs if parse_id(job.id)[1] in dead]
-        if some.next is None:
+        job_page = await view.client.search_jobs(queue, status=JobStatus.DEAD, limit=ROWS, after=after, arguments=True)
+        rows += [job for job in job_page.jobs if parse_id(job.id)[1] in dead]
+        if job_page.next is None:
             break
-        after = some.next
+        after = job_page.next
     return [row_of(job, 0) for job in reversed(rows)]
 
 
@@ -179,19 +188,19 @@ async def save(request: Request) -> Response:
         while not table.over:
             rows = await view.client._run(table.more())
             await asyncio.to_thread(_add, sheet, rows)
-        opened = stack.pop_all()
+        resources = stack.pop_all()
 
-    def text() -> Iterator[bytes]:
-        with opened:
+    def stream_csv() -> Iterator[bytes]:
+        with resources:
             lines = sheet.lines()
-            while some := [*islice(lines, LINES)]:
-                yield b"".join(some)
+            while chunk := [*islice(lines, LINES)]:
+                yield b"".join(chunk)
 
     name = id.replace("/", "-")[:NAME_MAX]
     headers = {"Content-Disposition": f'attachment; filename="{name}.csv"'}
     if warning := "; ".join([*table.warnings, *table.notes, *sheet.warnings]):
         headers["Penstock-Warning"] = warning.encode("unicode_escape").decode()  # It names the keys of results.
-    return StreamingResponse(text(), media_type="text/csv", headers=headers)
+    return StreamingResponse(stream_csv(), media_type="text/csv", headers=headers)
 
 
 def _add(sheet: Spreadsheet, rows: Iterable[Mapping[str, Any]]) -> None:
@@ -208,9 +217,9 @@ async def retry(view: View, form: FormData, queue: str, parts: str) -> Done:
     links: list[str] = []
 
     async def work() -> AsyncIterator[int]:
-        again = await view.client.job_array(id).retry()
-        links.append(f"/jobs/{again.id}")
-        yield len(again)
+        new_jobs = await view.client.job_array(id).retry()
+        links.append(f"/jobs/{new_jobs.id}")
+        yield len(new_jobs)
 
     done = await in_background(view, Work(f"Retry the dead jobs of {id}", work()))
     return done._replace(link=links[0]) if links and len(links[0]) < LINK_MAX else done

@@ -71,37 +71,45 @@ async def jobs(view: View) -> dict[str, Any]:
     queue = view.arg("queue")
     common = {"queue": queue, "periods": PERIODS}
     if not queue:
-        used = [it for it in counts.queues.values() if it.kind == QUEUE and it.published]
-        used.sort(key=lambda it: (-it.dead, -it.ready - it.leased - it.delayed - it.waiting, -it.settled, it.name))
-        return common | {"queues": used[:ROWS], "size": len(used)}
+        used_queues = [stats for stats in counts.queues.values() if stats.kind == QUEUE and stats.published]
+        used_queues.sort(
+            key=lambda stats: (
+                -stats.dead,
+                -stats.ready - stats.leased - stats.delayed - stats.waiting,
+                -stats.settled,
+                stats.name,
+            )
+        )
+        return common | {"queues": used_queues[:ROWS], "size": len(used_queues)}
+
     statuses = await view.sampler.shared(("statuses", queue), lambda: view.client.count_jobs(queue))
-    found = await _found(view, queue)
+    job_page = await _found(view, queue)
     now = time.time()
-    known = counts.queues.get(queue)
+    queue_counts = counts.queues.get(queue)
     return common | {
-        "matches": await _matches(view, queue, statuses) if found.next is not None else None,
+        "matches": await _matches(view, queue, statuses) if job_page.next is not None else None,
         "statuses": {str(status): statuses[status] for status in SEARCHED if statuses.get(status)},
         "total": sum(statuses.values()),
-        "actions": [what for what, able in ABLE.items() if view.arg("status") in ("", *able)],
-        "found": found,
-        "rows": [row_of(job, now) for job in found.jobs],
-        "newer": known.published - view.kept("published", lambda: known.published) if known else 0,
-        "tasks": sorted({job.call.partition("(")[0] if job.call else job.task for job in found.jobs if job.task}),
+        "actions": [verb for verb, allowed in ABLE.items() if view.arg("status") in ("", *allowed)],
+        "found": job_page,
+        "rows": [row_of(job, now) for job in job_page.jobs],
+        "newer": queue_counts.published - view.kept("published", lambda: queue_counts.published) if queue_counts else 0,
+        "tasks": sorted({job.call.partition("(")[0] if job.call else job.task for job in job_page.jobs if job.task}),
     }
 
 
 async def _found(view: View, queue: str) -> JobPage:
     """Return the jobs to list on the search page. The list stays at the same jobs when new jobs arrive."""
-    wanted = view.kept("wanted", lambda: wanted_by(view.args))
+    job_filter = view.kept("wanted", lambda: wanted_by(view.args))
 
     async def search() -> JobPage:
         after = view.state.get("place", view.number("after") or None)
-        found = await view.client.search_jobs(queue, limit=ROWS, after=after, arguments=True, **wanted)
-        if found.jobs and wanted.get("status") not in PASSING:
-            view.state.setdefault("place", parse_id(found.jobs[0].id)[1] + 1)
-        return found
+        job_page = await view.client.search_jobs(queue, limit=ROWS, after=after, arguments=True, **job_filter)
+        if job_page.jobs and job_filter.get("status") not in PASSING:
+            view.state.setdefault("place", parse_id(job_page.jobs[0].id)[1] + 1)
+        return job_page
 
-    if wanted.keys() & {"text", "task", "submitter"}:
+    if job_filter.keys() & {"text", "task", "submitter"}:
         # Searching by text, task or submitter can cost the broker several milliseconds, so do not repeat it at each
         # refresh.
         return await view.asked("found", search)
@@ -113,34 +121,37 @@ async def _matches(view: View, queue: str, statuses: Mapping[str, int]) -> Match
 
     Return None if they cannot be counted.
     """
-    wanted: JobFilter = view.state["wanted"]
-    if not wanted.keys() - {"status"}:
-        return Matches(sum(statuses.get(status, 0) for status in SEARCHED.get(wanted.get("status") or "", statuses)))
-    known: Matches = view.state.get("matches", Matches())
+    job_filter: JobFilter = view.state["wanted"]
+    if not job_filter.keys() - {"status"}:
+        return Matches(
+            sum(statuses.get(status, 0) for status in SEARCHED.get(job_filter.get("status") or "", statuses))
+        )
+
+    matches: Matches = view.state.get("matches", Matches())
     for _ in range(MATCH_REQUESTS):
-        if known.asked == MATCH_REQUESTS_MAX or (known.asked and known.after is None):
+        if matches.asked == MATCH_REQUESTS_MAX or (matches.asked and matches.after is None):
             break
         try:
-            count, after = await view.client._run(count_matches(queue, wanted, known.after))
+            count, after = await view.client._run(count_matches(queue, job_filter, matches.after))
         except ProtocolError:  # A node of an earlier release cannot count matches.
             return None
-        known = view.state["matches"] = Matches(known.count + count, after, known.asked + 1)
-    return known
+        matches = view.state["matches"] = Matches(matches.count + count, after, matches.asked + 1)
+    return matches
 
 
 def wanted_by(args: Mapping[str, str]) -> JobFilter:
     """Convert a page's query arguments to a job filter. Raise InvalidArgument if `since` is invalid."""
-    given = {name: args.get(name, "").strip() for name in ("status", "task", "submitter", "text", "since")}
-    wanted: dict[str, Any] = {name: value for name, value in given.items() if value}
-    if "since" in wanted:
-        wanted["since"] = time.time() - duration_ms(wanted["since"], "since") / 1000
-    return cast(JobFilter, wanted)
+    texts = {name: args.get(name, "").strip() for name in ("status", "task", "submitter", "text", "since")}
+    job_filter: dict[str, Any] = {name: value for name, value in texts.items() if value}
+    if "since" in job_filter:
+        job_filter["since"] = time.time() - duration_ms(job_filter["since"], "since") / 1000
+    return cast(JobFilter, job_filter)
 
 
 def row_of(job: JobRow, now: float) -> Row:
-    began, ran = job._times(now)
-    ready = max(filter(None, (job.submitted_at, job.due_at)), default=None)
-    waited = None if ready is None else max(0.0, (began or job.ended_at or now) - ready)
+    started, ran = job._times(now)
+    ready_at = max(filter(None, (job.submitted_at, job.due_at)), default=None)
+    waited = None if ready_at is None else max(0.0, (started or job.ended_at or now) - ready_at)
     arguments = "" if job.arguments is None else cut(value_text(job.arguments, indent=None), LINE_MAX)
     return Row(job, job.call or arguments, waited, ran)
 
@@ -151,44 +162,46 @@ def row_of(job: JobRow, now: float) -> Row:
 @action("/jobs")
 async def act_on_many(view: View, form: FormData) -> Done:
     """Retry or cancel the selected jobs, or all jobs that match the filters."""
-    what = str(form.get("do", ""))
+    verb = str(form.get("do", ""))
     queue = str(form.get("queue", ""))
-    if what not in ACTIONS:
-        raise InvalidArgument(f"{what!r} is not a valid action", "use the buttons of the page")
+    if verb not in ACTIONS:
+        raise InvalidArgument(f"{verb!r} is not a valid action", "use the buttons of the page")
+
     offsets = [str(offset) for offset in form.getlist("offset")]
     if form.get("all"):
-        wanted = wanted_by({name: str(value) for name, value in form.items()})
+        job_filter = wanted_by({name: str(value) for name, value in form.items()})
         total = str(form.get("total", ""))  # The number of matching jobs that the page displayed, for showing progress.
-        work = Work(f"{ACTIONS[what]} {queue}", _all(view, what, queue, wanted), int(total) if total else None)
+        work = Work(f"{ACTIONS[verb]} {queue}", _all(view, verb, queue, job_filter), int(total) if total else None)
         return await in_background(view, work)
+
     if not offsets:
         raise InvalidArgument("no job is selected", "select some first")
-    done = await _act(view, what, f"{queue}/{','.join(offsets)}")
-    return Done(f"{done:,} of {len(offsets):,} jobs were {'submitted again' if what == 'retry' else 'cancelled'}.")
+    count = await _act(view, verb, f"{queue}/{','.join(offsets)}")
+    return Done(f"{count:,} of {len(offsets):,} jobs were {'submitted again' if verb == 'retry' else 'cancelled'}.")
 
 
-async def _act(view: View, what: str, ids: str) -> int:
-    some = view.client.job_array(ids)
-    return len(await some.retry()) if what == "retry" else await some.cancel()
+async def _act(view: View, verb: str, ids: str) -> int:
+    job_array = view.client.job_array(ids)
+    return len(await job_array.retry()) if verb == "retry" else await job_array.cancel()
 
 
-async def _all(view: View, what: str, queue: str, wanted: JobFilter) -> AsyncIterator[int]:
+async def _all(view: View, verb: str, queue: str, job_filter: JobFilter) -> AsyncIterator[int]:
     """Apply an action to all matching jobs in batches, newest first.
 
     Jobs submitted in the meantime are not affected.
     """
-    async for part in _pages(view, queue, wanted):
-        yield await _act(view, what, part.id) if part.jobs else 0
+    async for job_page in _pages(view, queue, job_filter):
+        yield await _act(view, verb, job_page.id) if job_page.jobs else 0
 
 
-async def _pages(view: View, queue: str, wanted: JobFilter, arguments: bool = False) -> AsyncIterator[JobPage]:
+async def _pages(view: View, queue: str, job_filter: JobFilter, arguments: bool = False) -> AsyncIterator[JobPage]:
     after: int | None = None
     while True:
-        part = await view.client.search_jobs(queue, limit=ITEMS_MAX, after=after, arguments=arguments, **wanted)
-        yield part
-        if part.next is None:
+        job_page = await view.client.search_jobs(queue, limit=ITEMS_MAX, after=after, arguments=arguments, **job_filter)
+        yield job_page
+        if job_page.next is None:
             return
-        after = part.next
+        after = job_page.next
 
 
 async def download(request: Request) -> Response:
@@ -196,18 +209,20 @@ async def download(request: Request) -> Response:
     view = await view_of(request)
     queue = view.arg("queue")
     pages = _pages(view, queue, wanted_by(view.args), arguments=True)
-    first = await anext(pages)  # Fetch the first page now, so that an error is raised before the response starts.
+    first_page = await anext(pages)  # Fetch the first page now, so that an error is raised before the response starts.
 
     async def lines() -> AsyncIterator[str]:
-        part = first
+        job_page = first_page
         while True:
-            for start in range(0, len(part.jobs), RESULTS):
-                some = part.jobs[start : start + RESULTS]
-                outcomes = await _outcomes(view, some)
-                yield await apart(sum(len(each.data or b"") for each in outcomes), partial(_lines, some, outcomes))
-            if part.next is None:
+            for start in range(0, len(job_page.jobs), RESULTS):
+                chunk = job_page.jobs[start : start + RESULTS]
+                outcomes = await _outcomes(view, chunk)
+                yield await apart(
+                    sum(len(outcome.data or b"") for outcome in outcomes), partial(_lines, chunk, outcomes)
+                )
+            if job_page.next is None:
                 return
-            part = await anext(pages)
+            job_page = await anext(pages)
 
     headers = {"Content-Disposition": f'attachment; filename="{queue}.ndjson"'}
     return StreamingResponse(lines(), media_type="application/x-ndjson", headers=headers)

@@ -44,20 +44,22 @@ async def overview(view: View) -> dict[str, Any]:
     counts, cluster, pools, events = await asyncio.gather(
         view.sampler.overview(), cluster_of(view), view.sampler.shared("pools", view.client.pools), _events(view)
     )
-    found = [*(of_cluster(cluster) if cluster else ()), *of_pools(pools), *of_queues(counts.queues.values())]
-    busiest = view.kept("busiest", lambda: [it.name for it in nlargest(BUSIEST, counts.queues.values(), key=_activity)])
-    rooms = [member.room_bytes for member in cluster.members if member.room_bytes is not None] if cluster else []
+    alerts = [*(of_cluster(cluster) if cluster else ()), *of_pools(pools), *of_queues(counts.queues.values())]
+    busiest = view.kept(
+        "busiest", lambda: [row.name for row in nlargest(BUSIEST, counts.queues.values(), key=_activity)]
+    )
+    free_bytes = [member.room_bytes for member in cluster.members if member.room_bytes is not None] if cluster else []
     samples = view.sampler.samples
     return {
         "totals": counts.totals,
         "done": counts._done(),
-        "queues": sum(it.kind == QUEUE for it in counts.queues.values()),
-        "topics": sum(it.kind == TOPIC for it in counts.queues.values()),
-        "room": min(rooms, default=None),
+        "queues": sum(row.kind == QUEUE for row in counts.queues.values()),
+        "topics": sum(row.kind == TOPIC for row in counts.queues.values()),
+        "room": min(free_bytes, default=None),
         "low_room": LOW_ROOM,
         "chart": chart_of(samples),
-        "alerts": await asyncio.gather(*(_explained(view, it) for it in found[:ALERTS])),
-        "more_alerts": len(found) - ALERTS,
+        "alerts": await asyncio.gather(*(_explained(view, alert) for alert in alerts[:ALERTS])),
+        "more_alerts": len(alerts) - ALERTS,
         "busiest": [(counts.queues[name], spark_of(samples, name)) for name in busiest if name in counts.queues],
         "cluster": cluster,
         "name_node": name_node,
@@ -83,10 +85,12 @@ def _activity(counts: QueueCounts) -> tuple[float, int]:
     return counts.published_rate + counts.settled_rate, counts.ready + counts.leased
 
 
-async def _explained(view: View, it: Alert) -> Alert:
-    if it.kind in (CLUSTER, POOL) or not view.may("describe", it.name):
-        return it
+async def _explained(view: View, alert: Alert) -> Alert:
+    if alert.kind in (CLUSTER, POOL) or not view.may("describe", alert.name):
+        return alert
     try:
-        return explained(it, await view.sampler.shared(("describe", it.name), lambda: view.client.describe(it.name)))
+        return explained(
+            alert, await view.sampler.shared(("describe", alert.name), lambda: view.client.describe(alert.name))
+        )
     except NotFound:  # The queue has just been deleted.
-        return it
+        return alert

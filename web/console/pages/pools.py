@@ -19,15 +19,17 @@ ENDED_MAX = 50  # The most pools that are listed after they have stopped or were
 
 @page("/pools", "pools.html")
 async def pools(view: View) -> dict[str, Any]:
-    found = await view.sampler.shared("pools", view.client.pools)
+    running = await view.sampler.shared("pools", view.client.pools)
     fits = matcher(view.arg("match"))
-    rows = [it for it in found if fits(it.name) or fits(it.host) or any(map(fits, it.queues))]
-    rows.sort(key=lambda it: (it.name, it.host, it.pid))
+    rows = [pool for pool in running if fits(pool.name) or fits(pool.host) or any(map(fits, pool.queues))]
+    rows.sort(key=lambda pool: (pool.name, pool.host, pool.pid))
     now_ms = time.time() * 1000
-    ended = [it for it in await ended_pools(view) if fits(it.name) or fits(it.host) or any(map(fits, it.queues))]
+    ended = [
+        pool for pool in await ended_pools(view) if fits(pool.name) or fits(pool.host) or any(map(fits, pool.queues))
+    ]
     return {
         "may_drain": lambda pool: all(view.may("pause", queue) for queue in pool.queues),
-        "rows": [(it, _busy(it, now_ms)) for it in rows], "size": len(found), "now_ms": now_ms,
+        "rows": [(pool, _busy(pool, now_ms)) for pool in rows], "size": len(running), "now_ms": now_ms,
         "ended": ended[:ENDED_MAX],
     }  # fmt: skip
 

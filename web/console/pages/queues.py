@@ -40,42 +40,42 @@ GROUPS_FROM: Final = 200  # With this many queues or more, the list is grouped b
 @page("/queues", "queues.html")
 async def queues(view: View) -> dict[str, Any]:
     counts = await view.sampler.overview()
-    sorted_ = sorting(view, "oldest_s", SORTS)
-    everything = [it for it in counts.queues.values() if it.kind == QUEUE]
-    is_grouped = view.arg("group", "1" if len(everything) >= GROUPS_FROM and not view.arg("match") else "") == "1"
-    rows = view.kept("rows", lambda: _chosen(everything, view.args, sorted_, is_grouped))
+    order = sorting(view, "oldest_s", SORTS)
+    all_queues = [row for row in counts.queues.values() if row.kind == QUEUE]
+    is_grouped = view.arg("group", "1" if len(all_queues) >= GROUPS_FROM and not view.arg("match") else "") == "1"
+    rows = view.kept("rows", lambda: _chosen(all_queues, view.args, order, is_grouped))
     part = view.kept("part", lambda: part_of([*rows], view.number("start")))
     return {
         "rows": [_counts(name, rows[name], counts) for name in part.rows],
         "part": part,
-        "size": len(everything),
+        "size": len(all_queues),
         "found": sum(map(len, rows.values())),
         "states": {key: label for key, (label, _) in STATES.items()},
-        "sorted": sorted_,
+        "sorted": order,
         "is_grouped": is_grouped,
     }
 
 
 def _chosen(
-    rows: Iterable[QueueCounts], args: Mapping[str, str], sorted_: tuple[str, bool], is_grouped: bool
+    rows: Iterable[QueueCounts], args: Mapping[str, str], order: tuple[str, bool], is_grouped: bool
 ) -> dict[str, Sequence[str]]:
     """Return the rows of the queue list in display order, as a mapping from each row's name to its queues.
 
     A row has several queues if the list is grouped by name prefix.
     """
-    found = _matching(rows, args)
+    matches = _matching(rows, args)
     if not is_grouped:
-        return {it.name: (it.name,) for it in sorted_by(found, *sorted_)}
-    fixed = args.get("match", "").partition("*")[0].partition("?")[0]
-    groups = grouped(found, fixed)
+        return {stats.name: (stats.name,) for stats in sorted_by(matches, *order)}
+    prefix = args.get("match", "").partition("*")[0].partition("?")[0]
+    groups = grouped(matches, prefix)
     totals = [total_of(name, group) for name, group in groups.items()]
-    return {it.name: [row.name for row in groups[it.name]] for it in sorted_by(totals, *sorted_)}
+    return {stats.name: [row.name for row in groups[stats.name]] for stats in sorted_by(totals, *order)}
 
 
 def _matching(rows: Iterable[QueueCounts], args: Mapping[str, str]) -> list[QueueCounts]:
     fits = matcher(args.get("match", "").strip())
     (_, is_wanted) = STATES.get(args.get("state", ""), STATES[""])
-    return [it for it in rows if fits(it.name) and is_wanted(it)]
+    return [row for row in rows if fits(row.name) and is_wanted(row)]
 
 
 def _counts(name: str, members: Sequence[str], counts: AsyncOverview) -> tuple[QueueCounts | None, str, int]:
@@ -83,44 +83,44 @@ def _counts(name: str, members: Sequence[str], counts: AsyncOverview) -> tuple[Q
 
     The counts are None if all queues of the row were deleted.
     """
-    found = [row for each in members if (row := counts.queues.get(each)) is not None]
-    return (total_of(name, found) if found else None), name, len(found)
+    rows = [row for member in members if (row := counts.queues.get(member)) is not None]
+    return (total_of(name, rows) if rows else None), name, len(rows)
 
 
 @action("/queues")
 async def act_on_many(view: View, form: FormData) -> Done:
     """Pause, resume or retry the selected queues, or all queues that match the filters."""
-    what = str(form.get("do", ""))
+    verb = str(form.get("do", ""))
     names = [str(name) for name in form.getlist("name")]
     if form.get("all"):
         counts = await view.sampler.overview()
-        given = {name: str(form.get(name, "")) for name in ("match", "state")}
-        names = [it.name for it in _matching(counts.queues.values(), given) if it.kind == QUEUE]
+        filters = {name: str(form.get(name, "")) for name in ("match", "state")}
+        names = [row.name for row in _matching(counts.queues.values(), filters) if row.kind == QUEUE]
     if not names:
         raise InvalidArgument("no queue is selected", "select some first")
-    if what not in ("pause", "resume", "retry"):
-        raise InvalidArgument(f"{what!r} is not a valid action", "use the buttons of the page")
+    if verb not in ("pause", "resume", "retry"):
+        raise InvalidArgument(f"{verb!r} is not a valid action", "use the buttons of the page")
 
-    async def parts() -> AsyncIterator[int]:
+    async def apply_to_queues() -> AsyncIterator[int]:
         for name in names:
-            if what == "retry":
+            if verb == "retry":
                 async for _ in _retry_all(view, name):
                     pass
             else:
-                await getattr(view.client, what)(name)
+                await getattr(view.client, verb)(name)
             yield 1
 
     titles = {"pause": "Pause queues", "resume": "Resume queues", "retry": "Retry the dead jobs of queues"}
-    return await in_background(view, Work(titles[what], parts(), len(names)))
+    return await in_background(view, Work(titles[verb], apply_to_queues(), len(names)))
 
 
 async def _retry_all(view: View, name: str) -> AsyncIterator[int]:
     """Retry a queue's dead jobs in batches, and yield each batch's size. Jobs that die again are not retried twice."""
-    left = (await view.client.describe(name)).dead_letters
-    while left > 0:
-        again = await view.client.retry_dead(name, limit=min(left, RETRY_PART))
-        yield len(again)
-        left = left - len(again) if len(again) else 0
+    remaining = (await view.client.describe(name)).dead_letters
+    while remaining > 0:
+        new_jobs = await view.client.retry_dead(name, limit=min(remaining, RETRY_PART))
+        yield len(new_jobs)
+        remaining = remaining - len(new_jobs) if len(new_jobs) else 0
 
 
 @page("/queues/{name}", "queue.html")
@@ -147,7 +147,7 @@ async def _next_messages(view: View, name: str) -> list[tuple[int, str, str]]:
     if not view.may("peek", name):
         return []
     messages = await view.client.peek(name, limit=NEXT_MESSAGES, max_bytes=BYTES_MAX)
-    return [(it.offset, str(it.all_headers.get(TASK, "")), _body_of(it)) for it in messages]
+    return [(message.offset, str(message.all_headers.get(TASK, "")), _body_of(message)) for message in messages]
 
 
 def _body_of(message: BaseMessage) -> str:
@@ -173,11 +173,11 @@ async def _errors(view: View, info: QueueInfo) -> Errors | None:
     if not info.dead_letters or not view.may("jobs", info.name):
         return None
     now_s = time.monotonic()
-    before = view.state.get("errors", (0, -ERRORS_S, None))
-    if before[0] != info.dead_letters and now_s >= before[1] + ERRORS_S:
-        view.state["errors"] = before = info.dead_letters, now_s, await _count_errors(view, info.name)
-    found: Errors | None = before[2]
-    return found
+    cached = view.state.get("errors", (0, -ERRORS_S, None))
+    if cached[0] != info.dead_letters and now_s >= cached[1] + ERRORS_S:
+        view.state["errors"] = cached = info.dead_letters, now_s, await _count_errors(view, info.name)
+    errors: Errors | None = cached[2]
+    return errors
 
 
 async def _count_errors(view: View, name: str) -> Errors | None:
@@ -186,8 +186,8 @@ async def _count_errors(view: View, name: str) -> Errors | None:
     except ProtocolError:  # A node of an earlier release cannot count errors.
         return None
     common = [(text, max(text.split("…"), key=len).strip(), number) for text, number in errors.most_common(ERRORS)]
-    counted = errors.total()
-    return Errors(common, counted - sum(number for *_, number in common), counted, is_all)
+    total = errors.total()
+    return Errors(common, total - sum(number for *_, number in common), total, is_all)
 
 
 async def _why(view: View, info: QueueInfo) -> list[str]:

@@ -34,15 +34,15 @@ MISSED: Final = {"once": "create one job in total", "all": "create one job for e
 
 @page("/schedules", "schedules.html")
 async def schedules(view: View) -> dict[str, Any]:
-    found = await view.sampler.shared("schedules", view.client.schedules.list)
-    wanted = view.arg("match").lower()
+    infos = await view.sampler.shared("schedules", view.client.schedules.list)
+    search = view.arg("match").lower()
     part = part_of(
-        [it for it in found if wanted in it.name.lower() or wanted in it.queue.lower()], view.number("start")
+        [info for info in infos if search in info.name.lower() or search in info.queue.lower()], view.number("start")
     )
     return {
         "part": part,
-        "statuses": await _statuses(view, [it.last_job for it in part.rows if it.last_job]),
-        "size": len(found),
+        "statuses": await _statuses(view, [info.last_job for info in part.rows if info.last_job]),
+        "size": len(infos),
         "when": _when,
         "words": _words,
         "now_ms": time.time() * 1000,
@@ -51,10 +51,10 @@ async def schedules(view: View) -> dict[str, Any]:
 
 async def _statuses(view: View, jobs: Iterable[str]) -> dict[str, str]:
     """Return the status of each job. The status of a finished job is fetched only once."""
-    known: dict[str, str] = view.kept("statuses", dict)
-    asked = [job for job in jobs if known.get(job, JobStatus.QUEUED) in UNFINISHED]
-    known |= zip(asked, await asyncio.gather(*(_status(view, job) for job in asked)), strict=True)
-    return known
+    statuses: dict[str, str] = view.kept("statuses", dict)
+    unfinished = [job for job in jobs if statuses.get(job, JobStatus.QUEUED) in UNFINISHED]
+    statuses |= zip(unfinished, await asyncio.gather(*(_status(view, job) for job in unfinished)), strict=True)
+    return statuses
 
 
 async def _status(view: View, job: str) -> str:
@@ -67,15 +67,15 @@ async def _status(view: View, job: str) -> str:
 @page("/schedules/{name}", "schedule.html")
 async def schedule(view: View, name: str) -> dict[str, Any]:
     info = await view.client.schedules.get(name)
-    hidden = _masked_body(info)
+    masked_body = _masked_body(info)
     return {
         "it": info,
         "when": _when(info),
         "words": _words(info),
         "upcoming": _upcoming(info),
-        "body": body_text(hidden or info.body or b"", 4000),
+        "body": body_text(masked_body or info.body or b"", 4000),
         "task": info.headers.get(TASK),
-        "editable": None if hidden else _editable(info),
+        "editable": None if masked_body else _editable(info),
         "missed": MISSED,
         "now_ms": time.time() * 1000,
     }
@@ -84,7 +84,7 @@ async def schedule(view: View, name: str) -> dict[str, Any]:
 def _masked_body(info: ScheduleInfo) -> bytes | None:
     """Return the body of a schedule's job with its environment variables masked, or None if it has none."""
     arguments = value_of(info.body) if info.headers.get(TASK) == COMMAND else None
-    return None if (shown := masked(COMMAND, arguments)) == arguments else values.pack(shown)
+    return None if (masked_arguments := masked(COMMAND, arguments)) == arguments else values.pack(masked_arguments)
 
 
 def _editable(info: ScheduleInfo) -> str | None:
@@ -119,19 +119,19 @@ def _upcoming(info: ScheduleInfo) -> list[int]:
     if info.every_ms is not None:
         return [info.next_ms + number * info.every_ms for number in range(UPCOMING)]
     try:
-        begin = datetime.fromtimestamp(info.next_ms / 1000, ZoneInfo(info.tz))
-        times = islice(CronSim(info.cron or "", begin), UPCOMING - 1)
-        return [info.next_ms, *(round(at.timestamp() * 1000) for at in times)]
+        start = datetime.fromtimestamp(info.next_ms / 1000, ZoneInfo(info.tz))
+        times = islice(CronSim(info.cron or "", start), UPCOMING - 1)
+        return [info.next_ms, *(round(due_time.timestamp() * 1000) for due_time in times)]
     except (CronSimError, ZoneInfoNotFoundError):
         return [info.next_ms]
 
 
 @action("/schedules/new")
 async def add(view: View, form: FormData) -> Done:
-    given = {name: str(form.get(name, "")).strip() for name in ("name", "queue", "cron", "tz", "every", "task")}
-    name = given.pop("name")
-    queue = given.pop("queue")
-    options: dict[str, Any] = {key: value for key, value in given.items() if value}
+    fields = {name: str(form.get(name, "")).strip() for name in ("name", "queue", "cron", "tz", "every", "task")}
+    name = fields.pop("name")
+    queue = fields.pop("queue")
+    options: dict[str, Any] = {key: value for key, value in fields.items() if value}
     await view.client.schedules.add(name, queue, json_argument(form), **options)
     return Done(f"The schedule {name} was created.", then=f"/schedules/{name}")
 
@@ -140,15 +140,19 @@ async def add(view: View, form: FormData) -> Done:
 async def change(view: View, form: FormData, name: str) -> Done:
     """Update a schedule from the form. Properties that the form lacks, such as the jobs' priority, are kept."""
     info = await view.client.schedules.get(name)
-    given = {field: str(form.get(field, "")).strip() for field in ("queue", "cron", "tz", "every", "task", "missed")}
-    if bool(given["cron"]) == bool(given["every"]):
+    fields = {field: str(form.get(field, "")).strip() for field in ("queue", "cron", "tz", "every", "task", "missed")}
+    if bool(fields["cron"]) == bool(fields["every"]):
         raise InvalidArgument("a schedule has either a cron line or an interval", "fill in one of them")
-    options = in_python(options_of(info.headers, info.properties)) | {name: it or None for name, it in given.items()}
-    options |= {"tz": given["tz"] or "UTC", "missed": given["missed"] or "once", "overlap": "overlap" in form}
+
+    options = in_python(options_of(info.headers, info.properties)) | {
+        name: value or None for name, value in fields.items()
+    }
+    options |= {"tz": fields["tz"] or "UTC", "missed": fields["missed"] or "once", "overlap": "overlap" in form}
     if "arguments" in form and str(form["arguments"]).replace("\r\n", "\n").strip() != _editable(info):
         options["args"] = json_argument(form)
     else:
-        options |= {"args": values.unpack_marked(info.body or b"")} if given["task"] else {"body": info.body or b""}
+        options |= {"args": values.unpack_marked(info.body or b"")} if fields["task"] else {"body": info.body or b""}
+
     await view.client.schedules.add(name, **options, replace=True)
     # Keep a manual pause. A schedule that paused itself resumes, since the change may have fixed the cause.
     if is_paused := info.paused and not info.reason:

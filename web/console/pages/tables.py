@@ -25,10 +25,10 @@ VALUE_MAX: Final = 200  # The most characters of a value to show in the list of 
 
 @page("/tables", "tables.html")
 async def tables(view: View) -> dict[str, Any]:
-    found = await view.sampler.shared("tables", view.client.list_tables)
+    infos = await view.sampler.shared("tables", view.client.list_tables)
     fits = matcher(view.arg("match"))
-    part = part_of([it for it in found if fits(it.name)], view.number("start"))
-    return {"part": part, "size": len(found)}
+    part = part_of([info for info in infos if fits(info.name)], view.number("start"))
+    return {"part": part, "size": len(infos)}
 
 
 @page("/tables/{name}", "table.html")
@@ -49,10 +49,10 @@ async def table(view: View, name: str) -> dict[str, Any]:
 @page("/tables/{name}/row", "row.html")
 async def row(view: View, name: str) -> dict[str, Any]:
     key = view.args.get("id", "")
-    found = await view.client.table(name).get(key)
-    if found is None:
+    table_row = await view.client.table(name).get(key)
+    if table_row is None:
         raise NotFound(f"the table {name} has no row {key!r}", "it may have been deleted, or it may have expired")
-    return {"name": name, "row": found, "text": value_text(found.value), "editable": json_text(found.value)}
+    return {"name": name, "row": table_row, "text": value_text(table_row.value), "editable": json_text(table_row.value)}
 
 
 @action("/tables/new")

@@ -33,16 +33,17 @@ ENDS: Final[Mapping[str, Start]] = {"earliest": "earliest", "latest": "latest"}
 async def topics(view: View) -> dict[str, Any]:
     counts = await view.sampler.overview()
     fits = matcher(view.arg("match"))
-    sorted_ = sorting(view, "name", SORTS)
-    everything = [it for it in counts.queues.values() if it.kind == TOPIC]
+    order = sorting(view, "name", SORTS)
+    all_topics = [row for row in counts.queues.values() if row.kind == TOPIC]
     names = view.kept(
-        "rows", lambda: [it.name for it in sorted_by(filter(lambda it: fits(it.name), everything), *sorted_)]
+        "rows", lambda: [row.name for row in sorted_by(filter(lambda row: fits(row.name), all_topics), *order)]
     )
+
     part = view.kept("part", lambda: part_of(names, view.number("start")))
-    shown = [name for name in part.rows if name in counts.queues]
-    infos = await asyncio.gather(*(_described(view, name) for name in shown))
-    rows = [(counts.queues[name], info) for name, info in zip(shown, infos, strict=True) if info is not None]
-    return {"rows": rows, "part": part, "size": len(everything), "sorted": sorted_}
+    visible = [name for name in part.rows if name in counts.queues]
+    infos = await asyncio.gather(*(_described(view, name) for name in visible))
+    rows = [(counts.queues[name], info) for name, info in zip(visible, infos, strict=True) if info is not None]
+    return {"rows": rows, "part": part, "size": len(all_topics), "sorted": order}
 
 
 async def _described(view: View, name: str) -> TopicInfo | None:
@@ -75,14 +76,14 @@ async def topic(view: View, name: str) -> dict[str, Any]:
 
 async def _messages(view: View, name: str, start: Start) -> list[tuple[int, int, str, str]]:
     """Return the offset, time in milliseconds, key and body of one page of messages, starting at `start`."""
-    found = []
+    rows = []
     size = 0
-    async for it in view.client.replay(name, start):
-        found.append((it.offset, round(it.timestamp * 1000), it.key or "", body_text(it.body, 500)))
-        size += len(it.body)
-        if len(found) == MESSAGES or size > BYTES_MAX:
+    async for message in view.client.replay(name, start):
+        rows.append((message.offset, round(message.timestamp * 1000), message.key or "", body_text(message.body, 500)))
+        size += len(message.body)
+        if len(rows) == MESSAGES or size > BYTES_MAX:
             break
-    return found
+    return rows
 
 
 def _start_in(form: Mapping[str, Any], field: str) -> Start:

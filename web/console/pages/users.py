@@ -24,11 +24,13 @@ async def users(view: View) -> dict[str, Any]:
     is_admin = view.may("users")
     has_users = view.has_users
     fits = matcher(view.arg("match"))
-    found = await view.client.users.list() if is_admin and has_users else []
+    infos = await view.client.users.list() if is_admin and has_users else []
     clients = await view.client.users.clients() if is_admin else []
-    clients = [it for it in clients if fits(it.name) or fits(it.user or "") or fits(it.address or "")]
+    clients = [
+        client for client in clients if fits(client.name) or fits(client.user or "") or fits(client.address or "")
+    ]
     return {
-        "rows": [it for it in found if fits(it.name)],
+        "rows": [info for info in infos if fits(info.name)],
         "roles": await view.client.users.roles() if is_admin and has_users else [],
         "clients": part_of(clients, view.number("start")),
         "is_admin": is_admin,
@@ -60,13 +62,13 @@ def _scope(token: TokenInfo) -> str:
 
 @page("/audit", "audit.html")
 async def audit(view: View) -> dict[str, Any]:
-    wanted: dict[str, Any] = {"user": view.arg("user") or None, "limit": AUDIT}
+    query: dict[str, Any] = {"user": view.arg("user") or None, "limit": AUDIT}
     if op := view.arg("op"):
-        wanted["ops"] = [op]
+        query["ops"] = [op]
     if view.arg("since"):
-        wanted["since"] = time_in(view.args, "since")
-    records = [record async for record in view.client.audit(**wanted)]
-    return {"records": [(it, value_text(it.args, None)) for it in reversed(records)]}
+        query["since"] = time_in(view.args, "since")
+    records = [record async for record in view.client.audit(**query)]
+    return {"records": [(record, value_text(record.args, None)) for record in reversed(records)]}
 
 
 @action("/users/new")

@@ -51,6 +51,7 @@ class Command(BaseCommand):
                 raise CommandError(
                     f"penstock_pool has no option {name}: it runs the project's tasks in the foreground."
                 )
+
         leave_process_one()
         _check_outbox()
         _load_tasks()
@@ -58,6 +59,7 @@ class Command(BaseCommand):
         connections.close_all()
         if own_main.is_trial:
             return
+
         sweeper = Sweeper()
         try:
             main(["pool", "start", "--tasks", TASKS, *endpoints, *arguments])
@@ -67,9 +69,9 @@ class Command(BaseCommand):
 
 def _parse(parser: ArgumentParser, args: Sequence[str] | None = None, namespace: None = None) -> Namespace:
     """Parse the command line, and keep the options that Django does not know so that they can go to the pool."""
-    known, others = parser.parse_known_args(args, namespace)
-    known.args = others
-    return known
+    options, pool_arguments = parser.parse_known_args(args, namespace)
+    options.args = pool_arguments
+    return options
 
 
 def _check_outbox() -> None:
@@ -95,12 +97,12 @@ def _load_tasks() -> None:
 
 def _share_connection(endpoints: list[str] | None) -> list[str]:
     """Make the pool and the default client use the same broker. Return the `pool start` options that select it."""
-    given = {} if isinstance(defaults.settings, Client) else dict(defaults.settings)
+    client_options = {} if isinstance(defaults.settings, Client) else dict(defaults.settings)
     if endpoints:
-        given["endpoint"] = endpoints
-        set_default_client(**given)
-    if given.get("token"):
-        os.environ["PENSTOCK_TOKEN"] = given["token"]
-    endpoint = given.get("endpoint") or ()
-    words = [f"--endpoint={each}" for each in ([endpoint] if isinstance(endpoint, str) else endpoint)]
-    return words + ([f"--user={given['user']}"] if given.get("user") else [])
+        client_options["endpoint"] = endpoints
+        set_default_client(**client_options)
+    if client_options.get("token"):
+        os.environ["PENSTOCK_TOKEN"] = client_options["token"]
+    endpoint = client_options.get("endpoint") or ()
+    argv = [f"--endpoint={address}" for address in ([endpoint] if isinstance(endpoint, str) else endpoint)]
+    return argv + ([f"--user={client_options['user']}"] if client_options.get("user") else [])
